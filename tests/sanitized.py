@@ -21,6 +21,7 @@ ROOT: Final = Path(__file__).parents[1]
 _DEFAULT_TESTS: Final = (
     *("tests/node/core", "tests/fuzz/test_core.py", "tests/security"),
     *("tests/fuzz/test_lua_values.py", "tests/fuzz/test_byte_loops.py"),
+    "tests/fuzz/test_split_requests.py",
     *("tests/node/formats/rdb/test_corruption.py", "tests/node/runtime/test_held_replies.py"),
     *("tests/node/runtime/test_threads.py", "tests/node/commands/test_edge_cases.py"),
     *("tests/differential/test_blocking.py", "tests/cluster/test_racing_queues.py"),

@@ -22,6 +22,7 @@ from ..core.types.stream_calls import (
     new_consumer,
     parse_range_start,
     parse_stream_id,
+    propagate_stream_id,
     reply_entry,
     reply_id,
     stream_at,
@@ -92,22 +93,31 @@ def _claim_entry(
 
 def _drop_deleted_entry(call: Call, stream: StreamValue, group: ConsumerGroup) -> None:
     """Remove the current pending entry, whose stream entry was deleted."""
-    propagate_claim(
-        call,
-        1,
-        group,
-        group.current_pending_id,
-        group.current_entry_owner,
-        group.current_delivered_at_ms,
-        group.current_delivery_count,
-    )
+    if group.current_entry_owner.is_xnack_placeholder:
+        # As an XCLAIM, this would stand for XNACK, which keeps the entry.
+        call.propagate_as(b"XACK", 3)
+        call.propagate_arg(call.arg(1))
+        call.propagate_arg(call.arg(2))
+        propagate_stream_id(call, group.current_pending_id)
+    else:
+        propagate_claim(
+            call,
+            1,
+            group,
+            group.current_pending_id,
+            group.current_entry_owner,
+            group.current_delivered_at_ms,
+            group.current_delivery_count,
+        )
     stream.acknowledge(group, group.current_pending_id)
     call.record_change_ignoring_watch(1, b"", 1)
 
 
-def _reply_claimed_entry(call: Call, stream: StreamValue, only_ids: bool) -> None:
-    if only_ids:
-        reply_id(call, stream.current_entry_id)
+def _reply_claimed_entry(
+    call: Call, stream: StreamValue, entry_id: StreamId, only_ids: bool
+) -> None:
+    if only_ids or not stream.has_entry(entry_id):
+        reply_id(call, entry_id)
     else:
         reply_entry(call, stream, 2)
 
@@ -192,7 +202,8 @@ def xclaim(call: Call) -> None:
     for index in range(5, end):
         entry_id: StreamId = parse_stream_id(call.arg(index))
         is_pending: bool = group.select_pending(entry_id)
-        if not stream.has_entry(entry_id):
+        # Unlike XCLAIM, XNACK keeps a pending entry whose stream entry was deleted.
+        if not (stream.has_entry(entry_id) or (is_pending and consumer.is_xnack_placeholder)):
             if is_pending:
                 must_propagate_position &= group.current_entry_owner.is_xnack_placeholder
                 _drop_deleted_entry(call, stream, group)
@@ -204,7 +215,7 @@ def xclaim(call: Call) -> None:
             deliveries = given_deliveries
         elif not only_ids:
             deliveries = increment_delivery_count(deliveries)
-        _reply_claimed_entry(call, stream, only_ids)
+        _reply_claimed_entry(call, stream, entry_id, only_ids)
         _claim_entry(call, stream, group, entry_id, consumer, time_ms, deliveries)
         must_propagate_position &= consumer.is_xnack_placeholder
         count += 1
@@ -267,8 +278,7 @@ def xautoclaim(call: Call) -> None:
     reply_id(call, group.current_pending_id if group.next_pending() else 0)
     call.reply_array(len(claimed))
     for entry_id in claimed:
-        stream.has_entry(entry_id)
-        _reply_claimed_entry(call, stream, only_ids)
+        _reply_claimed_entry(call, stream, entry_id, only_ids)
     call.reply_array(len(deleted))
     for entry_id in deleted:
         reply_id(call, entry_id)

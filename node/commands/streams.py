@@ -40,6 +40,10 @@ from ..values.streamids import StreamId
 
 command = command_group("stream")
 
+#: An ID that no entry has. At the end of an XDEL, it means that the entries were trimmed, which
+#: doesn't change `max-deleted-entry-id`.
+_TRIMMED_MARKER: Final = b"0-00"
+
 #: The maximum size of all fields and values of an entry.
 _ENTRY_BYTES_MAX: Final = 1 << 30
 _MAXLEN: Final = 1
@@ -224,6 +228,7 @@ def _trim_acknowledged(call: Call, stream: StreamValue, options: StreamOptions) 
         max_deletions = min(max_deletions, options.trim_limit)
     count = 0
     next_id = stream.first_id
+    max_deleted_id: StreamId = stream.max_deleted_id
     while count < max_deletions:
         stream.seek(next_id, LARGEST_ID, False)
         if not stream.next_entry() or (
@@ -238,13 +243,17 @@ def _trim_acknowledged(call: Call, stream: StreamValue, options: StreamOptions) 
         if entry_id == LARGEST_ID:
             break
         next_id = entry_id + 1
+    # Every group has read these entries, so their deletion must not make any lag unknown.
+    stream.max_deleted_id = max_deleted_id
     return count
 
 
 def _propagate_deletion(call: Call, entry_id: StreamId) -> None:
-    call.propagate_as(b"XDEL", 2)
+    """Propagate the trimming of one entry in a form that older versions of Redis accept."""
+    call.propagate_as(b"XDEL", 3)
     call.propagate_arg(call.arg(1))
     propagate_stream_id(call, entry_id)
+    call.propagate_literal(_TRIMMED_MARKER)
 
 
 def _propagate_exact_trim_args(call: Call, stream: StreamValue, options: StreamOptions) -> None:
@@ -417,9 +426,12 @@ def xdel(call: Call) -> None:
     for index in range(2, call.arg_count):
         parse_stream_id(call.arg(index))
     deleted = 0
+    max_deleted_id: StreamId = stream.max_deleted_id
     for index in range(2, call.arg_count):
         if stream.delete(parse_stream_id(call.arg(index))):
             deleted += 1
+    if call.is_option(call.arg_count - 1, _TRIMMED_MARKER):
+        stream.max_deleted_id = max_deleted_id
     call.reply_integer(deleted)
     if deleted > 0:
         call.record_change(stream, b"xdel", deleted)

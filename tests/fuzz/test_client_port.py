@@ -26,9 +26,9 @@ BATCH_INPUTS: Final = 250
 GROWTH_BYTES_MAX: Final = 64 * 1024 * 1024
 
 
-#: Input that Clustrio deliberately parses differently: more than a million arguments, a bulk length
-#: with a leading plus or zero, and a simple string instead of a bulk string.
-_has_known_parsing_difference = re.compile(rb"\*\d{7}|\$[+0]\d|\n\+").search
+#: Input that Clustrio deliberately parses differently: a bulk length with a leading plus or zero,
+#: and a simple string instead of a bulk string.
+_has_known_parsing_difference = re.compile(rb"\$[+0]\d|\n\+").search
 
 
 @pytest.fixture(scope="module")

@@ -4,14 +4,13 @@ Every case is sent whole, in two halves and byte by byte, and everything receive
 connection closes is compared. A PING after the case shows whether the connection stayed open.
 """
 
-import socket
 from collections.abc import Iterator
 
 import pytest
 
 from ..support.raw import encode_command
 from ..support.servers import ServerProcess, start_clustrio, start_redis
-from .test_client_port import assert_same_response
+from .test_client_port import assert_same_response, response_to
 
 pytestmark = [pytest.mark.redis_server, pytest.mark.slow]
 
@@ -132,14 +131,14 @@ def test_large_protocol_input_gets_same_response_as_from_redis(
         assert_same_response(*pair, parts)
 
 
-def test_more_than_a_million_arguments_are_refused(
+def test_request_with_more_than_a_million_arguments_works_as_on_redis(
     pair: tuple[ServerProcess, ServerProcess],
 ) -> None:
-    """Redis 7.0.15 accepts up to 2^31 arguments. That isn't needed in practice, and each argument
-    costs memory.
-    """
-    ours, _ = pair
-    with socket.create_connection(("127.0.0.1", ours.port), timeout=120) as client:
-        client.sendall(b"*1048577\r\n")
-        reply = client.makefile("rb").read()
-    assert reply == b"-ERR Protocol error: invalid multibulk length\r\n"
+    assert_same_response(*pair, [b"*1100001\r\n$6\r\nEXISTS\r\n" + b"$0\r\n\r\n" * 1_100_000])
+    assert_same_response(*pair, [b"*2147483648\r\n"])
+
+
+def test_empty_arguments_count_toward_the_query_buffer_limit() -> None:
+    with start_clustrio("--client-query-buffer-limit", "1mb") as server:
+        assert response_to(server, [b"*2000000000\r\n" + b"$0\r\n\r\n" * 100_000]) == b""
+        assert "reached max query buffer length" in server.log()

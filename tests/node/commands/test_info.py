@@ -398,7 +398,8 @@ def test_info_counts_expired_subkeys_and_query_buffer_disconnections() -> None:
     exact = node.connect()
     request = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1048576\r\n" + b"x" * 1048576 + b"\r\n"
     for start in range(0, len(request), 65536):
-        assert exact.machine.process_input(exact.session, request[start : start + 65536]) == b""
+        if not exact.session.is_closing_now:
+            assert exact.machine.process_input(exact.session, request[start : start + 65536]) == b""
     assert node.call("EXISTS", "k") == 0
     found = info(node, "stats")
     assert found["expired_subkeys"] == "2"

@@ -76,12 +76,12 @@ def test_xtrim_acked_deletes_only_acknowledged_entries(node: MemoryNode) -> None
     node.call("XACK", "s", "g", "1-0", "3-0", "4-0")
     node.take_effects()
     assert node.call("XTRIM", "s", "MAXLEN", 4, "ACKED") == 2
-    deletions = [[b"XDEL", b"s", b"1-0"], [b"XDEL", b"s", b"3-0"]]
+    deletions = [[b"XDEL", b"s", b"1-0", b"0-00"], [b"XDEL", b"s", b"3-0", b"0-00"]]
     assert node.take_effects() == (deletions, [("t", b"xtrim", b"s")])
     node.call("XADD", "s", "MAXLEN", "1", "ACKED", "7-0", "f", "v")
     assert node.take_propagated() == [
         [b"XADD", b"s", b"7-0", b"f", b"v"],
-        [b"XDEL", b"s", b"4-0"],
+        [b"XDEL", b"s", b"4-0", b"0-00"],
     ]
     assert all_entry_ids(node) == ["2-0", "5-0", "6-0", "7-0"]
     assert node.call("XTRIM", "s", "MINID", "~", "7", "LIMIT", "1", "ACKED") == 0

@@ -2,6 +2,11 @@
 XPENDING.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
 
@@ -9,6 +14,17 @@ from ...support.memory_node import START_MS, DecodedReply, Failure, MemoryNode
 from .test_streams import create_group_and_read, fill_stream, pending_ids
 
 NOW_MS_ARG = b"%d" % START_MS
+
+
+@contextmanager
+def replicated(node: MemoryNode) -> Iterator[MemoryNode]:
+    """Yield a node with a copy of the stream, which receives the block's writes at the end."""
+    replica = MemoryNode()
+    replica.call("RESTORE", "s", 0, node.call("DUMP", "s"))
+    yield replica
+    replay = replica.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
+    for command in node.take_propagated():
+        replay.apply(command)
 
 
 def propagated_xclaim(
@@ -240,14 +256,10 @@ def test_xnack_releases_entries_for_immediate_claiming(node: MemoryNode) -> None
 def test_repeated_xnack_moves_entry_behind_other_nacked_entries(node: MemoryNode) -> None:
     fill_stream(node, 4)
     create_group_and_read(node, "g", 9)
-    replica = MemoryNode()
-    replica.call("RESTORE", "s", 0, node.call("DUMP", "s"))
-    node.call("XCLAIM", "s", "g", "c", 0, "4-0", "TIME", 0)
-    node.call("XNACK", "s", "g", "FAIL", "IDS", 3, "1-0", "3-0", "2-0")
-    node.call("XNACK", "s", "g", "FAIL", "IDS", 1, "1-0")
-    replay = replica.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
-    for command in node.take_propagated():
-        replay.apply(command)
+    with replicated(node) as replica:
+        node.call("XCLAIM", "s", "g", "c", 0, "4-0", "TIME", 0)
+        node.call("XNACK", "s", "g", "FAIL", "IDS", 3, "1-0", "3-0", "2-0")
+        node.call("XNACK", "s", "g", "FAIL", "IDS", 1, "1-0")
     node.call("COPY", "s", "copied")
     node.call("RESTORE", "restored", 0, node.call("DUMP", "s"))
     for each, key in ((node, "s"), (node, "copied"), (node, "restored"), (replica, "s")):
@@ -255,6 +267,31 @@ def test_repeated_xnack_moves_entry_behind_other_nacked_entries(node: MemoryNode
             "XREADGROUP", "GROUP", "g", "d", "CLAIM", 0, "STREAMS", key, ">"
         )
         assert [entry[0] for entry in entries] == [b"3-0", b"2-0", b"1-0", b"4-0"], key
+
+
+@pytest.mark.parametrize("is_claimed_later", [False, True])
+def test_xnack_of_deleted_entry_has_the_same_result_on_a_replica(
+    node: MemoryNode, is_claimed_later: bool
+) -> None:
+    fill_stream(node, 1)
+    create_group_and_read(node, "g", 1)
+    with replicated(node) as replica:
+        node.call("XTRIM", "s", "MAXLEN", 0)
+        assert node.call("XNACK", "s", "g", "FAIL", "IDS", 1, "1-0") == 1
+        if is_claimed_later:
+            assert node.call("XAUTOCLAIM", "s", "g", "c", 0, 0)[2] == [b"1-0"]
+    for each in node, replica:
+        assert pending_entries(each) == ([] if is_claimed_later else [[b"1-0", b"", -1, 1]])
+
+
+def test_xtrim_acked_keeps_the_lag_of_groups_known(node: MemoryNode) -> None:
+    fill_stream(node, 5)
+    create_group_and_read(node, "g", 3)
+    with replicated(node) as replica:
+        node.call("XACK", "s", "g", "2-0", "3-0")
+        assert node.call("XTRIM", "s", "MAXLEN", 0, "ACKED") == 2
+    for each in node, replica:
+        assert each.call("XINFO", "GROUPS", "s")[0][-2:] == [b"lag", 2]
 
 
 def test_xreadgroup_that_claims_and_reads_entries_counts_as_one_change(node: MemoryNode) -> None:

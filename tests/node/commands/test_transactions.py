@@ -7,8 +7,11 @@ from collections.abc import Callable
 import pytest
 
 from clustrio.gossip.model import commands as ask
+from clustrio.node.dispatch.session import ClientKind
+from clustrio.node.persistence.replay import CommandReplayer
 
 from ...support.clustered_node import node_serving_slots
+from ...support.fake_replicas import make_synced_replica
 from ...support.memory_node import Failure, MemoryClient, MemoryNode
 from ...support.migration_pair import TAGS, MigrationPair
 
@@ -191,6 +194,19 @@ def test_watch_on_already_expired_key_ignores_its_deletion() -> None:
     second = watching_client(node, "k")
     assert exec_ping_transaction(first) is None
     assert exec_ping_transaction(second) == ["PONG"]
+
+
+@pytest.mark.parametrize("is_expired_at_watch", [False, True])
+def test_watch_on_replica_only_ignores_the_deletion_of_a_key_that_had_expired(
+    is_expired_at_watch: bool,
+) -> None:
+    node = MemoryNode()
+    node.call("SET", "k", "v", "PX", 10)
+    make_synced_replica(node, 0)
+    node.advance(20 if is_expired_at_watch else 0)
+    client = watching_client(node, "k")
+    node.machine.parts.construct(CommandReplayer, ClientKind.MASTER).apply([b"DEL", b"k"])
+    assert exec_ping_transaction(client) == (["PONG"] if is_expired_at_watch else None)
 
 
 def test_watch_ignores_expired_key_brought_in_by_swapdb() -> None:

@@ -35,7 +35,9 @@ def test_aof_reader_accepts_argument_larger_than_4_gb() -> None:
 
 
 @pytest.mark.parametrize("count", [10, 100_000])
-@pytest.mark.parametrize("start", [b"*2\r\n$3\r\nDEL\r\n$5000000000\r\n", b"*5000000000\r\n"])
+@pytest.mark.parametrize(
+    "start", [b"*2\r\n$3\r\nDEL\r\n$5000000000\r\n", b"*5000000000\r\n", b"*4294967295\r\n"]
+)
 def test_aof_reader_does_not_take_huge_length_for_torn_write(start: bytes, count: int) -> None:
     """The loader would otherwise truncate everything after a corrupt length."""
     with pytest.raises(AofFormatError) as caught:

@@ -1,6 +1,6 @@
 """A node that runs out of memory must report that in its log."""
 
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import psutil
@@ -37,14 +37,19 @@ def test_memory_error_is_logged_as_out_of_memory_and_exits(tmp_path: Path) -> No
 @pytest.mark.skipif(
     not IS_COMPILED, reason="the pure-Python core does not ask for memory in advance"
 )
-def test_out_of_memory_while_reading_request_is_logged_and_survived() -> None:
-    with start_clustrio() as server, server.connect() as client:
+@pytest.mark.parametrize(("client_count", "size"), [(1, 400_000_000), (200, 1_000_000)])
+def test_out_of_memory_while_reading_request_is_logged_and_survived(
+    client_count: int, size: int
+) -> None:
+    with start_clustrio() as server, ExitStack() as stack:
+        clients = [stack.enter_context(server.connect()) for _ in range(client_count)]
         limit = psutil.Process(server.pid).memory_info().vms + 20_000_000
         psutil.Process(server.pid).rlimit(psutil.RLIMIT_AS, (limit, limit))
-        with suppress(OSError):
-            client.sendall(b"*2\r\n$4\r\nECHO\r\n$400000000\r\n")
-            for _ in range(400):
-                client.sendall(bytes(1_000_000))
+        for client in clients:
+            with suppress(OSError):
+                client.sendall(b"*2\r\n$4\r\nECHO\r\n$%d\r\n" % size)
+                for _ in range(size // 1_000_000):
+                    client.sendall(bytes(1_000_000))
         wait_for(lambda: "Out of memory while reading a request" in server.log())
         with server.connect() as other:
             other.sendall(b"PING\r\n")

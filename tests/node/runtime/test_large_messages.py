@@ -14,7 +14,7 @@ from clustrio.node.resp.encoder import OK, bulk
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
 from ...support.data_plane import SocketPairClient
-from ...support.memory_node import CommandArg, as_bytes, node_without_effect_recording
+from ...support.memory_node import CommandArg, MemoryNode, as_bytes, node_without_effect_recording
 from ...support.raw import encode_command
 from .test_dataplane import make_ping_busy
 from .test_held_replies import FakeDurableLog
@@ -273,3 +273,29 @@ def test_request_truncated_by_eof_is_not_executed(
     assert _drain(plane, client) == b""
     assert client.socket.recv(1) == b""
     assert plane.machine.keyspace.database(0).get(b"key") is None
+
+
+def test_next_consumer_is_served_if_an_entry_exceeds_the_output_limit_of_the_first(
+    plane: DataPlane, clients: list[SocketPairClient]
+) -> None:
+    first, second, producer = clients
+    plane.machine.config.set([("client-output-buffer-limit", "normal 1000 0 0")])
+    _serve(plane, (producer, _request("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")))
+    for name, client in ("first", first), ("second", second):
+        read = ("GROUP", "g", name, "COUNT", 1, "BLOCK", 0, "STREAMS", "s", ">")
+        _serve(plane, (client, _request("XREADGROUP", *read)))
+    adds = _request("XADD", "s", "1", "f", _VALUE) + _request("XADD", "s", "2", "f", "small")
+    producer.send(_request("MULTI") + adds + _request("EXEC"))
+    assert b"small" in _drain(plane, second)
+    assert first.session.transport is None
+
+
+@pytest.mark.nightly
+@pytest.mark.slow
+def test_command_with_a_value_of_a_billion_bytes_is_propagated() -> None:
+    """The length of such a value has ten digits."""
+    node = MemoryNode(proto_max_bulk_len="2gb")
+    request = [b"SET", b"key", bytes(1_000_000_000), b"EX", b"9999"]
+    set_command = node.machine.gate.find_command(b"SET")
+    assert set_command is not None
+    assert node.machine.gate.run_checked_command(node.session, set_command, request, None) == OK
