@@ -35,11 +35,13 @@ def resume_durable_shards(cluster: Cluster, refused_nodes: set[Node]) -> None:
     for shard_id in sorted({node.shard.shard_id for node in refused_nodes} - {""}):
         members = [n for n in cluster.nodes if n.shard.shard_id == shard_id and n.shard.member]
         states = {node: node.shard.driver.member.state for node in members}
-        is_stopped = all(
-            not node.shard.is_primary and "TAKEOVER" in node.plan_state_and_reason[1]
-            for node in members
-        )
-        if is_stopped and any(states[n].is_log_incomplete for n in refused_nodes & {*members}):
-            newest = max(members, key=lambda node: states[node].log_position)
+        newest = max(members, key=lambda node: states[node].log_position, default=None)
+        config = None if newest is None else states[newest].config
+        if newest is None or config is None or any(node.shard.is_primary for node in members):
+            continue
+        incomplete = {node for node in members if states[node].is_log_incomplete}
+        voter_ids = {*config.voters} - {node.node_id for node in incomplete}
+        is_blocked = len(voter_ids) < config.quorum or "TAKEOVER" in newest.plan_state_and_reason[1]
+        if is_blocked and incomplete & refused_nodes and newest.has_logged("FAILOVER TAKEOVER"):
             newest.log_action("CLUSTER FAILOVER TAKEOVER")
             newest.call("CLUSTER", "FAILOVER", "TAKEOVER")

@@ -128,7 +128,9 @@ class ConsensusChecks:
                 self._report_violation(
                     "complete leader", f"{node} won term {term} without the entry {entry}"
                 )
-        if config is not None:
+        was_candidate = (shard_id, state.node_id, term) in self._candidate_log_positions
+        is_takeover = not was_candidate and node.has_logged("TAKEOVER makes this node")
+        if config is not None and not is_takeover:
             votes = (self._votes.get((shard_id, voter, term)) for voter in config.voters)
             count = sum(vote == state.node_id for vote in votes)
             if len(config.voters) > 1 and 2 * count <= len(config.voters):
