@@ -326,6 +326,7 @@ lock: $(UV) ## update the lock files after changing pyproject.toml (LOCK_ARGUMEN
 	@$(LOCK) $(LOCKS)/release.txt --group release
 	@$(LOCK) $(LOCKS)/browser.txt --constraints $(LOCKS)/dev.txt --group browser
 	@$(LOCK) $(LOCKS)/langchain.txt --constraints $(LOCKS)/dev.txt --group langchain
+	@$(LOCK) $(LOCKS)/databases.txt --constraints $(LOCKS)/dev.txt --group databases
 	@$(LOCK) $(LOCKS)/glide.txt --constraints $(LOCKS)/dev.txt --group glide
 	@$(LOCK) $(LOCKS)/queues.txt --constraints $(LOCKS)/dev.txt --group queues
 	@$(LOCK) $(LOCKS)/uv.txt --constraints $(LOCKS)/dev.txt --group uv

@@ -2,9 +2,10 @@
 
 import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -27,6 +28,29 @@ def _postgres_bin_directory() -> Path | None:
 def has_postgres() -> bool:
     """Whether PostgreSQL is installed."""
     return _postgres_bin_directory() is not None
+
+
+def restart_postgres(address: str) -> None:
+    """Make a server close all connections and recover, as it does after one of them has crashed."""
+    import psycopg
+
+    def is_closed() -> bool:
+        with suppress(psycopg.OperationalError):
+            witness.execute("select")
+        return witness.closed
+
+    def is_ready() -> bool:
+        with suppress(psycopg.OperationalError), psycopg.connect(address):
+            return True
+        return False
+
+    with (
+        closing(psycopg.connect(address, autocommit=True)) as witness,
+        closing(psycopg.connect(address)) as victim,
+    ):
+        os.kill(victim.info.backend_pid, signal.SIGKILL)
+        wait_for(is_closed)
+    wait_for(is_ready)
 
 
 @contextmanager

@@ -160,6 +160,31 @@ def test_blocking_cache_reconnects_and_drops_local_copies_after_fork() -> None:
         assert value(2) == child
 
 
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.posix
+def test_fork_waits_until_another_thread_has_started_the_event_loop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    is_starting, is_forking, enter = Event(), Event(), CacheState.__aenter__
+
+    async def enter_slowly(self: CacheState) -> None:
+        is_starting.set()
+        assert is_forking.wait(60)
+        await enter(self)
+        has_started.append(True)
+
+    has_started = list[bool]()
+    monkeypatch.setattr(CacheState, "__aenter__", enter_slowly)
+    # The hook that was registered last runs first.
+    os.register_at_fork(before=is_forking.set)
+    with Cache("redis://127.0.0.1:1") as cache, ThreadPoolExecutor() as pool:
+        pool.submit(cache._loop.ensure_running)
+        assert is_starting.wait(60)
+        if not (child := os.fork()):
+            os._exit(0 if has_started else 1)
+        assert os.waitpid(child, 0)[1] == 0
+
+
 def test_blocking_cache_restarts_crashed_event_loop() -> None:
     with (
         start_clustrio() as server,

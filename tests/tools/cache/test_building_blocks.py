@@ -4,6 +4,7 @@ copies.
 
 from datetime import timedelta
 from enum import Enum
+from types import SimpleNamespace
 from uuid import UUID
 
 import msgspec
@@ -13,8 +14,10 @@ from hypothesis import strategies as st
 
 from clustrio import Cache
 from clustrio.node.sources.durations import Duration, duration_to_ms
+from clustrio.tools.cache.connections import tracking
 from clustrio.tools.cache.connections.tracking import KeyWatches, LocalCopies
 from clustrio.tools.cache.connections.urls import parse_url
+from clustrio.tools.cache.functions import function
 from clustrio.tools.cache.functions.keys import KeyTemplate
 from clustrio.tools.cache.storage.entries import (
     WRITE_TOKEN_BYTES,
@@ -27,6 +30,7 @@ from clustrio.tools.cache.storage.entries import (
     parse_entry_untrusted,
 )
 from clustrio.tools.cache.storage.leases import NativeLeaseCommands, ScriptLeaseCommands
+from clustrio.tools.common import skipped_time
 
 from .polling import identity
 
@@ -192,25 +196,36 @@ def test_native_and_script_load_leases_have_same_duration() -> None:
 # --- local copies --------------------------------------------------------------------------------
 
 
-def test_local_copy_is_dropped_on_watched_key_change_or_expiry() -> None:
+def find(copies: LocalCopies, argument: object) -> object:
+    cached = Cache("memory:").of(identity)
+    cached._local_copies = copies
+    return cached.local_copy((argument,), {})
+
+
+def test_local_copy_is_dropped_on_watched_key_change_or_expiry(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     now = 0.0
     watches = KeyWatches()
-    copies = LocalCopies(10.0, 2, clock=lambda: now)
+    for module in (tracking, function):
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(skipped_time, "skipped_s", 0.0)
+    copies = LocalCopies(10.0, 2)
     key, tag = watches.watch_key(b"key"), watches.watch_key(b"tag")
-    copies.store("a", 1, 99.0, [key, tag])
-    copies.store("b", 2, 5.0, [key])
+    copies.store(("a",), 1, 99.0, [key, tag])
+    copies.store(("b",), 2, 5.0, [key])
     now = 4.9
-    assert copies.find("a") is not None
-    assert copies.find("b") is not None
+    assert find(copies, "a") is not None
+    assert find(copies, "b") is not None
     now = 5.0
-    assert copies.find("b") is None
+    assert find(copies, "b") is None
     watches.notify_changed(b"other")
-    assert copies.find("a") is not None
+    assert find(copies, "a") is not None
     watches.notify_changed(b"tag")
-    assert copies.find("a") is None
-    copies.store("a", 1, 99.0, [key])
+    assert find(copies, "a") is None
+    copies.store(("a",), 1, 99.0, [key])
     now = 15.0
-    assert copies.find("a") is None
+    assert find(copies, "a") is None
 
 
 def test_local_copy_is_discarded_if_key_changed_before_it_was_stored() -> None:
@@ -218,20 +233,20 @@ def test_local_copy_is_discarded_if_key_changed_before_it_was_stored() -> None:
     copies = LocalCopies(10.0, 2)
     watch = watches.watch_key(b"key")
     watches.notify_changed(b"key")
-    copies.store("a", 1, 99.0, [watch])
-    assert copies.find("a") is None
+    copies.store(("a",), 1, 99.0, [watch])
+    assert find(copies, "a") is None
     watch = watches.watch_key(b"key")
-    copies.store("a", 1, 99.0, [watch])
-    assert copies.find("a") is not None
+    copies.store(("a",), 1, 99.0, [watch])
+    assert find(copies, "a") is not None
     watches.notify_changed(None)
-    assert copies.find("a") is None
+    assert find(copies, "a") is None
 
 
 def test_local_copies_evict_oldest_beyond_capacity() -> None:
     copies = LocalCopies(10.0, 2)
     for number in range(5):
-        copies.store(number, number, 9.0, [])
-    assert [copies.find(number) is not None for number in range(5)] == [False] * 3 + [True] * 2
+        copies.store((number,), number, 9.0, [])
+    assert [find(copies, number) is not None for number in range(5)] == [False] * 3 + [True] * 2
 
 
 def test_cache_metrics_are_reported_per_cached_function() -> None:

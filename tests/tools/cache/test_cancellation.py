@@ -2,12 +2,14 @@
 callers.
 """
 
+import math
 import socket
 import struct
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
 
 import anyio
+import anyio.lowlevel
 import pytest
 import trio
 
@@ -140,3 +142,59 @@ async def test_task_spawned_by_cache_loader_can_request_same_key_later(url: str)
         assert await value(1) == 1
         is_loaded.set()
         await answered.wait()
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_loader_stops_using_an_ignored_argument_before_its_cancelled_caller_continues(
+    url: str, backend: str
+) -> None:
+    cache, in_use = Cache(url, timeout="1m"), set[str]()
+
+    @cache.of(backend + " borrowed", retry_delay="1h")
+    async def value(_session: str) -> str:
+        in_use.add(_session)
+        try:
+            await anyio.sleep(math.inf if _session == "first" else 0)
+        finally:
+            in_use.remove(_session)
+        return _session
+
+    async def call_first(scope: anyio.CancelScope) -> None:
+        with scope:
+            await value("first")
+        assert "first" not in in_use
+
+    async def cancel_once_second_waits(scope: anyio.CancelScope) -> None:
+        while not value.stats.waits:
+            await anyio.lowlevel.checkpoint()
+        scope.cancel()
+
+    async def main() -> None:
+        async with cache, anyio.create_task_group() as tasks:
+            scope = anyio.CancelScope()
+            tasks.start_soon(call_first, scope)
+            while not in_use:
+                await anyio.lowlevel.checkpoint()
+            tasks.start_soon(cancel_once_second_waits, scope)
+            assert await value("second") == "second"
+
+    anyio.run(main, backend=backend)
+
+
+async def test_queued_load_does_not_start_after_its_caller_is_cancelled(cache: Cache) -> None:
+    started, may_finish = list[int](), trio.Event()
+
+    @cache.of("queued:{id}", max_concurrent_loads=1)
+    async def value(id: int) -> int:
+        started.append(id)
+        await may_finish.wait()
+        return id
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(value, 1)
+        await wait_until(lambda: started)
+        nursery.start_soon(value, 2)
+        await wait_until(lambda: value.stats.loads == 2)
+        nursery.cancel_scope.cancel()
+    may_finish.set()
+    assert (await value(3), await value(1), started) == (3, 1, [1, 3])

@@ -157,6 +157,20 @@ def test_interrupted_read_does_not_leave_its_reply_for_the_next_one(
         until_direct(lambda: value(2), 2)
 
 
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_connection_that_an_interrupted_read_has_lost_is_replaced(
+    server_url: str, until_direct: UntilDirect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(direct_reads, "_CONNECTIONS_MAX", 1)
+    with Cache(server_url, timeout="1m") as cache:
+        value = cache.of("k:{id}")(lambda id: id)
+        until_direct(lambda: value(1), 1)
+        with monkeypatch.context() as patch:
+            patch.setattr(direct_reads.DirectConnections, "release", lambda *_: None)
+            value(1)
+        until_direct(lambda: value(1), 1)
+
+
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.posix
 def test_forked_child_closes_inherited_direct_connections_and_opens_its_own(

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 from attrs import frozen
-from django.db import transaction
+from django.db import connections, transaction
 from django.test import TestCase
 from django.utils import timezone, translation
+from flask import Flask, g
 
 from clustrio import ABSENT, Cache
 from clustrio.tools.cache.storage import transactions
@@ -44,7 +45,7 @@ def shop(
     model = new_model(name)
     with Cache(url, timeout="1m") as cache, Cache(url, timeout="1m") as other:
 
-        @cache.of(name + ":{id}", ttl="1h", absent_if=model.DoesNotExist, early_refresh=0)
+        @cache.of(name + ":{id}", ttl="1h", absent_if=model.DoesNotExist)
         def price(id: int) -> int:
             return int(model.objects.get(id=id).price)
 
@@ -86,16 +87,53 @@ def test_long_django_transaction_does_not_block_other_cache_callers(
             assert pool.submit(thread).result() != threading.get_ident()
 
 
-@pytest.mark.parametrize("early_refresh", [0, 1])
+def test_function_with_ignored_argument_is_refreshed_by_its_caller() -> None:
+    configure_django()
+    rows = ["old"]
+    with Cache("memory:", timeout="1m") as cache:
+
+        @cache.of("row", ttl=0, stale="1h", soft_timeout=0, early_refresh=1e30)
+        def row(_session: int) -> str:
+            assert _session == threading.get_ident()
+            return rows.pop()
+
+        session = threading.get_ident()
+        assert row(session) == "old"
+        rows += ["committed", "uncommitted"]
+        with transaction.atomic():
+            assert row.explain(session) == ("uncommitted", "loaded in a transaction")
+            transaction.set_rollback(True)
+        assert row(session) == "committed"
+        rows.append("new")
+        # The second refresh fails, because there are no more rows.
+        assert row(session) == row(session) == "new"
+        assert row.stats.failed_loads == row.stats.stale_hits == 1
+
+
+def test_background_refresh_releases_django_connections_and_its_flask_context(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    configure_django()
+    app, released = Flask("shop"), list[str]()
+    app.teardown_appcontext(lambda error: released.append("flask"))
+    monkeypatch.setattr(connections, "close_all", lambda: released.append("django"))
+    with Cache("memory:", timeout="1m") as cache, app.app_context():
+        g.session = "the request's"
+        session = cache.of("k", ttl=0, stale="1h", soft_timeout="1m")(lambda: g.get("session"))
+        assert (session(), released) == ("the request's", [])
+        assert (session(), released) == (None, ["flask", "django"])
+
+
+@pytest.mark.parametrize("options", [{}, {"early_refresh": 1}], ids=str)
 def test_slow_django_commit_reloads_in_background_only_with_early_refresh(
-    monkeypatch: pytest.MonkeyPatch, early_refresh: int
+    monkeypatch: pytest.MonkeyPatch, options: dict[str, Any]
 ) -> None:
     configure_django()
     monkeypatch.setattr(transactions, "_COMMIT_WAIT_TIMEOUT_S", 0)
     refreshes = []
     with Cache("memory:", timeout="1m") as cache:
 
-        @cache.of(ttl="1h", early_refresh=early_refresh)
+        @cache.of(ttl="1h", **options)
         def value() -> int:
             return 5
 
@@ -108,7 +146,7 @@ def test_slow_django_commit_reloads_in_background_only_with_early_refresh(
             # Another request gives the event loop time to give up on the commit.
             cache.blocking.get("other")
         cache.blocking.get("other")
-    assert len(refreshes) == early_refresh
+    assert len(refreshes) == len(options)
 
 
 def test_values_loaded_in_rolled_back_django_transaction_are_not_cached(shop: Shop) -> None:

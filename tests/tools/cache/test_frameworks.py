@@ -162,3 +162,9 @@ def test_signed_object_copied_to_another_key_is_rejected(url: str) -> None:
     assert isinstance(stolen, bytes)
     objects._call_blocking("guest", lambda name: ["SET", name, stolen])
     assert objects.get("guest") is None
+
+
+def test_flask_caching_backend_rejects_host_and_port_without_url() -> None:
+    config = {"CACHE_TYPE": "clustrio.FlaskCache", "CACHE_REDIS_HOST": "cache.example"}
+    with pytest.raises(ValueError, match="CACHE_REDIS_HOST: set CACHE_REDIS_URL"):
+        Caching(Flask("shop"), config=config)

@@ -2,27 +2,32 @@
 
 import inspect
 import pickle
+import signal
 import subprocess
 import sys
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import ContextVar
+from datetime import UTC, datetime, timedelta, timezone
+from decimal import Decimal
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from uuid import UUID
 
 import anyio
 import pytest
 import redis
 import trio
-from attrs import define, frozen
+from attrs import define, field, frozen
 from fastapi import FastAPI
 from fastapi.testclient import TestClient
+from hypothesis import example, given, strategies
 from pydantic import BaseModel
 
-from clustrio import Cache, CacheError
+from clustrio import Cache
 from clustrio.tools.cache.connections.urls import parse_url
 
 from ...support.servers import start_clustrio
@@ -83,31 +88,41 @@ def test_cached_function_runs_in_callers_thread_and_context(memory: Cache) -> No
     CURRENT_USER.reset(before)
 
 
-def test_keyboard_interrupt_in_loader_does_not_block_later_loads(memory: Cache) -> None:
-    @memory.of(retry_delay=0)
+@pytest.mark.parametrize("error", [KeyboardInterrupt, TimeoutError])
+def test_signal_in_loader_only_fails_its_own_caller(
+    memory: Cache, error: type[BaseException]
+) -> None:
+    def time_out(*_: object) -> None:
+        raise TimeoutError
+
+    @memory.of(retry_delay="1h")
     def value() -> int:
         if value.stats.loads == 1:
-            raise KeyboardInterrupt
+            waiters.append(pool.submit(value))
+            wait_for(lambda: value.stats.waits)
+            signal.raise_signal(signal.SIGINT)
         return 5
 
-    with pytest.raises(KeyboardInterrupt):
-        value()
-
-    def is_loaded() -> bool:
-        # A call that joins the interrupted load shares its failure.
-        with suppress(CacheError):
-            return value() == 5
-        return False
-
-    wait_for(is_loaded)
+    waiters = list[Future[int]]()
+    handler: Any = time_out if error is TimeoutError else signal.default_int_handler
+    before = signal.signal(signal.SIGINT, handler)
+    try:
+        with ThreadPoolExecutor() as pool, pytest.raises(error):
+            value()
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert (waiters[0].result(), value(), value.stats.loads) == (5, 5, 2)
 
 
 @pytest.mark.parametrize("moment", ["after the request", "before the loader"])
 def test_keyboard_interrupt_before_loader_starts_does_not_block_later_loads(
     memory: Cache, moment: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    @memory.of(retry_delay=0)
+    threads = set[int]()
+
+    @memory.of(retry_delay="1h")
     def value(id: int) -> int:
+        threads.add(threading.get_ident())
         return id
 
     def interrupt(*args: Any) -> None:
@@ -124,13 +139,7 @@ def test_keyboard_interrupt_before_loader_starts_does_not_block_later_loads(
     with pytest.raises(KeyboardInterrupt):
         value(5)
     wait_for(lambda: value.stats.loads == 2)
-
-    def is_loaded() -> bool:
-        with suppress(CacheError):
-            return value(5) == 5
-        return False
-
-    wait_for(is_loaded)
+    assert (value(5), threads) == (5, {threading.get_ident()})
 
 
 def test_cache_decorator_preserves_name_docstring_and_signature(memory: Cache) -> None:
@@ -243,6 +252,70 @@ def test_local_copy_is_not_reused_after_argument_is_mutated(memory: Cache) -> No
     wait_for(lambda: shown.explain(page)[1] == "local copy")
     page.number = 2
     assert shown(page) == repr(page)
+
+
+@frozen
+class Row:
+    """Like a Django model, this is equal to its other versions."""
+
+    id: int
+    version: int = field(eq=False)
+
+
+NOON = datetime(2026, 1, 2, 12, tzinfo=UTC)
+NOON_IN_TOKYO = NOON.astimezone(timezone(timedelta(hours=9)))
+#: Values that are equal to each other, or that look alike.
+ARGUMENTS = strategies.sampled_from(
+    [
+        *(1, True, 1.0, Decimal(1), Decimal("1.0"), "1", b"1", UUID(int=1), None, "None"),
+        *((1,), (True,), [1], NOON, NOON_IN_TOKYO, Row(1, 1), Row(1, 2)),
+    ]
+)
+
+
+@given(strategies.lists(strategies.tuples(ARGUMENTS, ARGUMENTS), min_size=2))
+@example([(1, Row(1, 1)), (1, Row(1, 2)), (NOON, 1), (NOON_IN_TOKYO, 1), (1, 1), (1, True)])
+def test_local_copy_is_only_found_by_calls_with_the_same_key(
+    calls: list[tuple[object, object]],
+) -> None:
+    async def load(one: object, other: object) -> None:
+        """Never called."""
+
+    cached: Any = Cache("memory:").of(local_ttl="1h")(load)
+    for args in calls:
+        call = cached._build_key_and_args(args, {})
+        cached._local_copies.store(cached._local_copy_key(call), call.key.decode(), 3600, [])
+    for args in calls:
+        assert cached.local_copy(args, {}).value == cached.key(*args)
+
+
+async def test_batch_keeps_equal_arguments_with_different_keys_apart() -> None:
+    async with Cache("memory:", timeout="1m") as cache:
+
+        @cache.of
+        async def hour(at: datetime) -> int:
+            raise AssertionError("load_many serves single calls, too")
+
+        @hour.load_many
+        async def hours(times: list[Any]) -> dict[object, int]:
+            return {at: at.hour for at in times}
+
+        async def check(at: datetime) -> None:
+            assert await hour(at) == at.hour
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(check, NOON)
+            nursery.start_soon(check, NOON_IN_TOKYO)
+
+
+def test_argument_with_leading_underscore_requires_a_key_template(memory: Cache) -> None:
+    def user(_id: str) -> str:
+        return _id
+
+    with pytest.raises(ValueError, match="needs a key template because of _id"):
+        memory.of(user)
+    cached = memory.of("user:{_id}")(user)
+    assert [cached("ann"), cached("bob")] == ["ann", "bob"]
 
 
 def test_cached_function_is_pickled_by_name() -> None:

@@ -3,15 +3,20 @@
 import inspect
 import math
 from array import array
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
+from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pytest
+from django.template import Context, Engine
+from django.utils.safestring import SafeString
 from pydantic import (
     AfterValidator,
     BaseModel,
@@ -20,6 +25,7 @@ from pydantic import (
     HttpUrl,
     SecretStr,
     computed_field,
+    field_validator,
 )
 
 from clustrio import ABSENT, Absent, Cache
@@ -60,6 +66,12 @@ class HardToSerializeModel(BaseModel):
 @dataclass
 class Page:
     products: list[Product]
+
+
+@dataclass
+class Event:
+    at: datetime
+    picture: bytes = b"\xff"
 
 
 class Opaque:
@@ -109,6 +121,9 @@ HARD_TO_SERIALIZE_VALUE = HardToSerializeModel.model_validate(
         (dict[int, Product], {1: Product(id=1)}),
         (Product | HardToSerializeModel, HARD_TO_SERIALIZE_VALUE),
         (Page, Page([Product(id=1)])),
+        (list[Event], [Event(NOON), Event(NOON.astimezone(UTC)), Event(NOON.replace(tzinfo=None))]),
+        (Any, {"at": NOON.astimezone(UTC)}),
+        (HTTPStatus, HTTPStatus.OK),
         (tuple[Decimal, UUID, float], (Decimal("1.10"), UUID(int=7), math.nan)),
     ],
     ids=lambda each: type(each).__name__,
@@ -130,6 +145,36 @@ async def test_untyped_cached_function_returns_decoded_value_on_miss_and_hit(
     assert await function() == await function() == {"price": "1", "pair": [1, 2]}
     (record,) = caplog.records
     assert "declare its exact type" in record.getMessage()
+
+
+@pytest.mark.parametrize(
+    ("declared", "value"),
+    [
+        (Any, [{"at": NOON}]),
+        (Event, Event(NOON.astimezone(ZoneInfo("Europe/Berlin")))),
+        (Any, HTTPStatus.OK),
+        (dict[str, int], defaultdict(int)),
+        (str, SafeString("<b>")),
+    ],
+    ids=["offset", "daylight saving time", "enum", "defaultdict", "SafeString"],
+)
+async def test_value_that_comes_back_equal_but_changed_causes_a_warning(
+    cache: Cache, caplog: pytest.LogCaptureFixture, declared: object, value: object
+) -> None:
+    assert await cache.of("value")(make_loader(declared, value))() == value
+    assert "changes when serialized" in caplog.text
+
+
+async def test_rendered_django_template_can_be_cached(
+    cache: Cache, caplog: pytest.LogCaptureFixture
+) -> None:
+    html = Engine().from_string("<b>tea</b>").render(Context())
+    function = cache.of("value")(make_loader(SafeString, html))
+    for found in (await function(), await function()):
+        assert (found, type(found)) == ("<b>tea</b>", SafeString)
+    await cache.set("page", html)
+    assert type(await cache.get("page", type=SafeString)) is SafeString
+    assert (function.stats.loads, caplog.records) == (1, [])
 
 
 @pytest.mark.parametrize(
@@ -224,6 +269,30 @@ def test_blocking_methods_can_be_cached() -> None:
         assert list(inspect.signature(Shop().product).parameters) == ["id"]
 
 
+def test_class_methods_can_be_cached_with_either_order_of_decorators() -> None:
+    with Cache("memory:") as cache:
+
+        class Shop:
+            @classmethod
+            @cache.of
+            def inner(cls, id: int) -> str:
+                return f"{cls.__name__} {id}"
+
+            @cache.of(ttl="1h")
+            @classmethod
+            def outer(cls, id: int) -> str:
+                return f"{cls.__name__} {id}"
+
+        class Outlet(Shop):
+            pass
+
+        for name in ("inner", "outer"):
+            shop, outlet = getattr(Shop, name), getattr(Outlet(), name)
+            assert (shop(7), outlet(7)) == ("Shop 7", "Outlet 7")
+            outlet.invalidate(7)
+            assert (shop(7), outlet(7), shop.stats.loads) == ("Shop 7", "Outlet 7", 3)
+
+
 async def test_cached_function_resolves_forward_references_on_first_call(
     cache: Cache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -257,3 +326,31 @@ async def test_caching_model_with_non_idempotent_validator_raises_type_error(cac
 
     with pytest.raises(TypeError, match="changes each time"):
         await cache.of("price", ttl="1h")(make_loader(Price, Price(cents=1)))()
+
+
+def test_validator_that_calls_a_cached_function_does_not_deadlock(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    memory = Cache("memory:", timeout="1m")
+
+    @memory.of(ttl=0)
+    def currencies() -> list[str]:
+        return ["EUR"]
+
+    class Price(BaseModel):
+        currency: str
+
+        @field_validator("currency")
+        @classmethod
+        def check(cls, currency: str) -> str:
+            currencies.invalidate()
+            assert currency in currencies()
+            return currency
+
+    @memory.of
+    def price() -> Price:
+        return Price(currency="EUR")
+
+    with memory:
+        assert price().currency == "EUR"
+    assert "move the call into the loader" in caplog.text

@@ -19,6 +19,12 @@ class FlaskCache(BaseCache):
         cls, app: Any, config: dict[str, Any], args: list[Any], kwargs: dict[str, Any]
     ) -> "FlaskCache":
         """Create the backend from the application's configuration. Called by Flask-Caching."""
+        given = [name for name in config if name.startswith("CACHE_REDIS_") and config[name]]
+        if given and "CACHE_REDIS_URL" not in given:
+            raise ValueError(
+                f"FlaskCache doesn't support {', '.join(given)}: set CACHE_REDIS_URL instead, as "
+                'in "redis://:password@host:6379/0"'
+            )
         urls = tuple(str(config.get("CACHE_REDIS_URL") or "redis://127.0.0.1:6379").split(","))
         name = key_namespace("flask", config.get("CACHE_KEY_PREFIX") or "")
         fallbacks = tuple(app.config.get("SECRET_KEY_FALLBACKS") or ())

@@ -1,6 +1,7 @@
 """What anyio doesn't offer: tasks that outlive their caller, calls from threads and a map."""
 
 import asyncio
+import sys
 from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
@@ -91,6 +92,14 @@ def call_soon_threadsafe(loop: EventLoop, function: Callable[[], object]) -> Non
             loop.call_soon_threadsafe(function)
         else:
             loop.run_sync_soon(function)
+
+
+def discard_idle_worker_threads() -> None:
+    """Make trio start new worker threads, because those of the parent process don't exist."""
+    # This is trio's own hook for forks. There is no public way to run it.
+    thread_cache = sys.modules.get("trio._core._thread_cache")
+    if (clear := getattr(thread_cache, "clear_worker_threads", None)) is not None:
+        clear()
 
 
 def start_detached_task(function: Callable[[], Coroutine[Any, Any, None]]) -> None:

@@ -4,11 +4,17 @@ A watch must be created *before* its key is read, so that a change between the r
 detected. Watches are weakly referenced, and don't need to be released. This module does no I/O.
 """
 
+import math
+import os
+import time
 from collections.abc import Callable, Hashable
-from typing import Any
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
-from ...common.skipped_time import monotonic
+from ...common import skipped_time
+
+#: Checking the process ID on every hit would be too slow.
+_FORK_CHECK_INTERVAL_S: Final = 0.001
 
 
 class KeyWatch:
@@ -75,38 +81,37 @@ class KeyWatches:
 class LocalCopy:
     """A value cached in this process."""
 
-    __slots__ = ("expires_at", "value", "watches")
+    __slots__ = ("expires_at", "next_check_at", "pid", "value", "watches")
 
     def __init__(self, value: object, until: float, watches: tuple[KeyWatch, ...]) -> None:
         self.value: Any = value
         self.expires_at = until
         self.watches = watches
+        self.pid = os.getpid()
+        #: Until then, the result of `check` remains valid.
+        self.next_check_at = -math.inf
+
+    def check(self, now: float) -> bool:
+        """Return whether the copy hasn't expired, and was made by this process."""
+        # uWSGI forks without Python's hooks, and only the parent is told about changes.
+        if now >= self.expires_at or self.pid != os.getpid():
+            return False
+        self.next_check_at = min(now + _FORK_CHECK_INTERVAL_S, self.expires_at)
+        return True
 
 
 class LocalCopies:
-    """The local copies of one function's results, keyed by the call's arguments."""
+    """The local copies of one function's results, keyed by cache key or by plain arguments."""
 
-    def __init__(
-        self, max_age_s: float, size_max: int, clock: Callable[[], float] = monotonic
-    ) -> None:
+    def __init__(self, max_age_s: float, size_max: int) -> None:
         self._max_age_s = max_age_s
         self._size_max = size_max
-        self._clock = clock
-        self._copies: dict[Hashable, LocalCopy] = {}
-
-    def find(self, call: Hashable) -> LocalCopy | None:
-        """Return the copy for a call if it's still valid. Safe to call from any thread."""
-        copy = self._copies.get(call)
-        if copy is None or self._clock() >= copy.expires_at:
-            return None
-        for watch in copy.watches:
-            if not watch.is_unchanged:
-                return None
-        return copy
+        #: Includes invalid copies; see `Cached.local_copy`.
+        self.by_call: dict[Hashable, LocalCopy] = {}
 
     def store(self, call: Hashable, value: object, fresh_s: float, watches: list[KeyWatch]) -> None:
         """Store a local copy. The watches must have been created before the value was read."""
-        if len(self._copies) >= self._size_max and call not in self._copies:
-            self._copies.pop(next(iter(self._copies)), None)
-        until = self._clock() + min(fresh_s, self._max_age_s)
-        self._copies[call] = LocalCopy(value, until, tuple(watches))
+        if len(self.by_call) >= self._size_max and call not in self.by_call:
+            self.by_call.pop(next(iter(self.by_call)), None)
+        until = time.monotonic() + skipped_time.skipped_s + min(fresh_s, self._max_age_s)
+        self.by_call[call] = LocalCopy(value, until, tuple(watches))

@@ -33,20 +33,24 @@ def parse_url(url: str) -> tuple[Address, ConnectionSettings]:
     if path and not sockets.HAS_UNIX_SOCKETS:
         raise ValueError(f"cannot use {shown}: this system has no Unix sockets, so use redis://")
     options = parse_qs(parts.query)
+    if is_insecure := options.get("ssl_cert_reqs") == ["none"]:
+        del options["ssl_cert_reqs"]
     if unknown := sorted(options.keys() - {"db"}):
         raise ValueError(
-            f"the URL {shown} has unsupported options: remove {', '.join(unknown)}. Only `db` is "
-            "supported. To trust a private CA, set SSL_CERT_FILE to the path of its certificate"
+            f"the URL {shown} has unsupported options: remove {', '.join(unknown)}. Only `db` and "
+            "`ssl_cert_reqs=none` are supported. To trust a private CA, set SSL_CERT_FILE to the "
+            "path of its certificate"
         )
     # As in redis-py, the query takes precedence over the path.
     database = options.get("db", ["" if path else parts.path.strip("/")])[0]
     if database and not database.isdecimal():
         raise ValueError(f"invalid URL {shown}: the path must be a database number")
+    tls = TlsSettings(verifies_certificate=not is_insecure)
     login = ConnectionSettings(
         unquote(parts.username) if parts.username else None,
         unquote(parts.password) if parts.password else None,
         int(database or 0),
-        TlsSettings().context if parts.scheme == "rediss" else None,
+        tls.context if parts.scheme == "rediss" else None,
         socket_path=path,
     )
     if path:

@@ -1,15 +1,17 @@
 """Runs synchronous functions in the thread that called the cache.
 
 While the event loop serves a synchronous call, the calling thread waits for jobs. A loader is such
-a job, so it sees the caller's transaction, thread-local state and context variables. Only if no
-thread is waiting for the result, as in a background refresh, is a worker thread used instead.
+a job, so it sees the caller's transaction, thread-local state and context variables. Background
+refreshes, and services such as write-behind, use worker threads instead.
 """
 
 import functools
 import math
+import signal
 import sys
+import traceback
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import Context, ContextVar, copy_context
 from queue import SimpleQueue
 from typing import Any, Final, ParamSpec, TypeVar, cast
@@ -21,9 +23,9 @@ from trio import RunFinishedError
 from trio.lowlevel import TrioToken
 
 from ..connections.event_loops import EventLoop, call_soon_threadsafe, current_loop
-from ..errors import CacheError
+from ..errors import CacheError, LoadInterruptedError
 from ..storage.shared_result import SharedResult
-from ..storage.transactions import Transaction
+from ..storage.transactions import Transaction, django_connections
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -38,7 +40,7 @@ _WAITING_TASK_CONTEXT: Final = ContextVar[tuple[EventLoop, Context] | None](
 class _Job(SharedResult[object]):
     """A function to run outside of the event loop."""
 
-    error: Exception | None = field(factory=lambda: CacheError("the loader was interrupted"))
+    error: Exception | None = field(factory=LoadInterruptedError)
     function: Callable[[], object] = field(kw_only=True)
     _loop: EventLoop = field(factory=current_loop)
     _context: Context = field(factory=copy_context)
@@ -48,6 +50,9 @@ class _Job(SharedResult[object]):
         try:
             self.succeed(self.function())
         except Exception as failure:
+            if _was_raised_by_signal_handler(failure):
+                # Like KeyboardInterrupt, a task's time limit only concerns this thread.
+                raise
             self.fail(failure)
         finally:
             _WAITING_TASK_CONTEXT.reset(before)
@@ -58,7 +63,26 @@ class _Job(SharedResult[object]):
         # threads ignore until they are restored as in `sync_to_async`.
         if restore := getattr(sys.modules.get("asgiref.sync"), "_restore_context", None):
             restore(copy_context())
-        self.run()
+        # No request ends in this thread, so nothing else would release its database connections.
+        with ExitStack() as cleanup:
+            if (connections := django_connections()) is not None:
+                cleanup.callback(connections.close_all)
+            if app := getattr(sys.modules.get("flask"), "current_app", None):
+                # Flask-SQLAlchemy has one session per application context, and closes it with that.
+                cleanup.enter_context(app.app_context())
+            self.run()
+
+
+def _was_raised_by_signal_handler(error: Exception) -> bool:
+    """Return whether an exception, or its cause, came from one of the current signal handlers."""
+    handlers: list[Any] = [*map(signal.getsignal, signal.valid_signals())]
+    handlers = [each.func if isinstance(each, functools.partial) else each for each in handlers]
+    codes = {getattr(each, "__code__", None) for each in handlers}
+    return any(
+        frame.f_code in codes
+        for each in (error, error.__cause__ or error)
+        for frame, _ in traceback.walk_tb(each.__traceback__)
+    )
 
 
 class CallingThread:
@@ -68,6 +92,8 @@ class CallingThread:
         self.transaction = transaction
         self.context = copy_context()
         self.is_waiting = True
+        #: Whether this only stands for the context of a background refresh, and no thread waits.
+        self.is_background = False
         #: The call's timeouts. They don't apply once the thread runs the loader itself.
         self.timeout_scopes: list[anyio.CancelScope] = []
         #: None marks the end of the call.
@@ -76,6 +102,11 @@ class CallingThread:
         self._unfinished_jobs: set[_Job] = set()
         self._result: object = None
         self._error: BaseException | None = CacheError("the cache was closed")
+
+    @property
+    def has_left(self) -> bool:
+        """Whether the thread has stopped waiting, after a timeout or a signal."""
+        return not (self.is_waiting or self.is_background)
 
     def task_context(self, loop: EventLoop) -> Context:
         """Return the context for the task that serves the call.
@@ -96,7 +127,7 @@ class CallingThread:
             self.wake_caller()
 
     def wake_caller(self) -> None:
-        """Wake the thread. Later jobs run in worker threads."""
+        """Wake the thread, which won't run any more jobs."""
         self.is_waiting = False
         self._jobs.put(None)
 
@@ -152,7 +183,7 @@ def current_transaction() -> Transaction | None:
 def use_worker_threads() -> Iterator[None]:
     """Use worker threads for the loads started in this block, with the caller's context."""
     caller, background_caller = _CURRENT_CALLER.get(), CallingThread()
-    background_caller.is_waiting = False
+    background_caller.is_waiting, background_caller.is_background = False, True
     if caller is not None:
         background_caller.context = caller.context
     before = _CURRENT_CALLER.set(background_caller)
@@ -163,11 +194,12 @@ def use_worker_threads() -> Iterator[None]:
 
 
 def wrap_sync_function(
-    function: Callable[P, R], *, is_awaited: bool = True
+    function: Callable[P, R], *, is_loader: bool = False
 ) -> Callable[P, Awaitable[R]]:
     """Wrap a synchronous function in an async function that runs it in the caller's thread.
 
-    If `is_awaited` is false, closing the cache abandons a worker thread instead of waiting for it.
+    A loader isn't started once its caller has left. Closing the cache doesn't wait for a loader,
+    which may call another cached function, and would then wait for the loop to stop.
     """
 
     @functools.wraps(function)
@@ -178,13 +210,15 @@ def wrap_sync_function(
             caller.submit_job(job)
             await job.done.wait()
             caller.discard_job(job)
+        elif is_loader and caller is not None and caller.has_left:
+            raise LoadInterruptedError
         else:
             context = Context() if caller is None else caller.context.copy()
             # `max_concurrent_loads` limits these threads. A second limit could deadlock loaders
             # that depend on each other.
             limiter = anyio.CapacityLimiter(1)
             await anyio.to_thread.run_sync(
-                context.run, job.run_in_worker, abandon_on_cancel=not is_awaited, limiter=limiter
+                context.run, job.run_in_worker, abandon_on_cancel=is_loader, limiter=limiter
             )
         return cast("R", job.get())
 

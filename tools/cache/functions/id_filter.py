@@ -148,8 +148,9 @@ class IdFilter:
         if not (self._bits and bloom_may_contain(self._bits, id)):
             # Older entries can be dropped, because every filter still in use was built after them.
             old_s = 5 * self.rebuild_interval_s
-            await store.write_and_invalidate_local(
+            await store.add_member(
                 self.recent_ids_key,
+                id,
                 ["EVAL", _ADD_RECENT_ID_SCRIPT, 1, self.recent_ids_key, id, old_s],
             )
 

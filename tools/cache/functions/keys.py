@@ -189,11 +189,17 @@ def _canonical_form(value: typing.Any) -> object:
 
 
 def default_template(function: Callable[..., object], names: Mapping[str, object]) -> KeyTemplate:
-    """Return a template of a function's name and its arguments, except those like `_session`."""
+    """Return a template of a function's name and all its arguments."""
     name = getattr(function, "__qualname__", "<lambda>")
     if name.endswith("<lambda>"):
         raise TypeError(f'{function!r} has no name: give it a key, as in `cache.of("user:{{id}}")`')
-    fields = "".join(f":{{{each}}}" for each in names if not each.startswith("_"))
+    # A name doesn't show whether the result depends on the argument: think of `_session` and `_id`.
+    if unclear := [each for each in names if each.startswith("_")]:
+        raise ValueError(
+            f"{name} needs a key template because of {', '.join(unclear)}: include the argument if "
+            'it affects the result, as in `cache.of("user:{_id}")`, and otherwise leave it out'
+        )
+    fields = "".join(f":{{{each}}}" for each in names)
     # Without an annotation, 7 and "7" may both occur, and may have different results.
     kinds = {
         each: int | str if kind in (typing.Any, object) else kind for each, kind in names.items()

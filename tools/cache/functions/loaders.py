@@ -3,12 +3,13 @@
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, Self
 
+import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
-from ..errors import LOG, CacheError
+from ..errors import LOG, CacheError, LoadInterruptedError
 from ..storage.batches import LoadBatcher
 from ..storage.cache_state import CacheState, LoopLocal
 from ..storage.entries import ABSENT, compress_payload
@@ -17,7 +18,7 @@ from ..storage.single_flight import LoadCallbacks, SerializedResult
 from .callers import current_transaction
 from .keys import KeyTemplate
 from .policy import CachePolicy, Stats
-from .values import Codec
+from .values import Codec, is_same_value
 
 #: TTL jitter, so that values stored at the same time don't all expire at the same time.
 _TTL_JITTER: Final = 0.1
@@ -31,6 +32,39 @@ class CallKeyAndArgs(msgspec.Struct, frozen=True):
     args: tuple[object, ...]
     kwargs: Mapping[str, object]
     args_by_name: Mapping[str, object]
+
+
+class CallerBoundLoad:
+    """Interrupts a load if the caller that started it leaves its `async with` block first."""
+
+    def __init__(self) -> None:
+        #: Set once the load can continue without its caller.
+        self.is_detached = False
+        self._scope = anyio.CancelScope()
+        #: None until the load has started.
+        self._ended: anyio.Event | None = None
+
+    async def run(self, load: Callable[[], Awaitable[object]]) -> object:
+        """Run the load. Raise LoadInterruptedError if the caller leaves."""
+        self._ended = anyio.Event()
+        try:
+            with self._scope:
+                await anyio.lowlevel.checkpoint_if_cancelled()
+                return await load()
+        finally:
+            self._ended.set()
+        raise LoadInterruptedError
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        if not self.is_detached:
+            self._scope.cancel()
+            if self._ended is not None:
+                # The caller is about to close whatever it has passed to the loader.
+                with anyio.CancelScope(shield=True):
+                    await self._ended.wait()
 
 
 class Loader:
@@ -89,11 +123,15 @@ class Loader:
                 return {}
             raise
 
-    async def _call_function(self, call: CallKeyAndArgs) -> object:
+    async def _call_function(self, call: CallKeyAndArgs, bound: CallerBoundLoad | None) -> object:
+        def start() -> Awaitable[object]:
+            if bound is not None:
+                # Let a slow query finish, or callers with a short timeout would never get a value.
+                bound.is_detached = self._policy.may_outlive_call
+            return self._function(*call.args, **call.kwargs)
+
         try:
-            return await self._load_limiter.get().call(
-                partial(self._function, *call.args, **call.kwargs)
-            )
+            return await self._load_limiter.get().call(start)
         except Exception as failure:
             if self._is_absent_error(failure):
                 return ABSENT
@@ -106,14 +144,19 @@ class Loader:
     def _is_outage(self, error: Exception) -> bool:
         return isinstance(error, CacheError) or self._policy.is_outage_error(error)
 
-    async def load_value(self, call: CallKeyAndArgs) -> object:
+    async def load_value(
+        self, call: CallKeyAndArgs, bound: CallerBoundLoad | None = None
+    ) -> object:
         """Load a value."""
         self._stats.loads += 1
         try:
             if (batches := self.batcher) is not None:
                 (argument,) = call.args_by_name.values()
+                if bound is not None:
+                    # The batch serves other callers too.
+                    bound.is_detached = True
                 return await batches.load(argument)
-            return await self._call_function(call)
+            return await self._call_function(call, bound)
         except Exception:
             self._stats.failed_loads += 1
             raise
@@ -176,17 +219,16 @@ class Loader:
             )
             return value
         # Types that need custom hooks may not implement equality.
-        if not (
-            self._has_warned or codec.has_custom_encoder or _is_equal_or_same_repr(stored, value)
-        ):
-            if not _is_equal_or_same_repr(codec.decode(codec.encode(stored)), stored):
+        if not (self._has_warned or codec.has_custom_encoder or is_same_value(stored, value)):
+            if not is_same_value(codec.decode(codec.encode(stored)), stored):
                 raise codec.cannot_store_error(
                     "the value changes each time it is validated",
                     "make its validators return already valid values unchanged",
                 )
             self._warn_once(
                 "a value that changes when serialized, and callers receive the changed value; "
-                "declare its exact type to preserve dates, tuples and classes"
+                "declare its exact type to preserve dates, tuples and classes, and use UTC or a "
+                "fixed offset as the time zone"
             )
         return stored
 
@@ -194,8 +236,3 @@ class Loader:
         if not self._has_warned:
             self._has_warned = True
             LOG.warning("%s returns %s", self._codec.function_name, description)
-
-
-def _is_equal_or_same_repr(one: object, other: object) -> bool:
-    # Compare the reprs as well, since NaN isn't equal to itself.
-    return one == other or repr(one) == repr(other)

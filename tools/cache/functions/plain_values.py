@@ -22,8 +22,8 @@ def _codec_for_type(declared: Any) -> Codec:
     return Codec(value)
 
 
-def _encode_pydantic_model(value: object) -> msgspec.Raw:
-    if not hasattr(value, "__pydantic_fields__"):
+def _encode_model_or_str_subclass(value: object) -> msgspec.Raw:
+    if not (hasattr(value, "__pydantic_fields__") or isinstance(value, str)):
         raise TypeError(
             f"the cache cannot store a {type(value).__name__}: convert it to built-in types, a "
             "dataclass or a Pydantic model"
@@ -60,7 +60,7 @@ async def write_value(open_cache: CacheState, name: str, value: object, ttl_ms: 
     if not ttl_ms:
         await open_cache.store.invalidate(key)
         return
-    payload = msgspec.Raw(msgspec.msgpack.encode(value, enc_hook=_encode_pydantic_model))
+    payload = msgspec.Raw(msgspec.msgpack.encode(value, enc_hook=_encode_model_or_str_subclass))
     kind = EntryKind.ABSENT if value is ABSENT else EntryKind.VALUE
     data = pack_entry(kind, new_token(), EntryBody(ttl_ms, payload=payload))
     await open_cache.store.overwrite_key(key, data, ttl_ms)

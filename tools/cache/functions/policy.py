@@ -43,8 +43,8 @@ class AdvancedCacheOptions(TypedDict, total=False):
         to 100 ms.
     hard_timeout: how long a caller waits before LoadTimeoutError is raised. Defaults to 30 s.
     retry_delay: how long to wait after a failed load before trying again. Defaults to 1 s.
-    early_refresh: how early values are refreshed, in multiples of the load time. Defaults to 1; 0
-        disables it.
+    early_refresh: how early values are refreshed, in multiples of the load time, such as 1. Off by
+        default, because the loader then runs in the background, as with `stale`.
     max_concurrent_loads: the maximum number of concurrent loads in this process. Defaults to 100.
     failure_threshold: after this many consecutive outages (10), the loader is only called once per
         `retry_delay`.
@@ -88,6 +88,9 @@ class CachePolicy:
     compress_min_bytes: int | None
     #: Local copies are kept only of the keys that a node reports as hot.
     local_caches_only_hot_keys: bool = False
+    #: False if the function has an ignored argument, such as a request's database session, which
+    #: is only valid until the call returns.
+    may_outlive_call: bool = True
 
 
 def make_policy(
@@ -118,7 +121,7 @@ def make_policy(
         soft_timeout_ms=duration_to_ms(tuning.get("soft_timeout", "100ms")),
         hard_timeout_ms=duration_to_ms(tuning.get("hard_timeout", "30s")),
         retry_delay_ms=duration_to_ms(tuning.get("retry_delay", "1s")),
-        early_refresh_factor=tuning.get("early_refresh", 1.0),
+        early_refresh_factor=tuning.get("early_refresh", 0.0),
         max_concurrent_loads=tuning.get("max_concurrent_loads", 100),
         failure_threshold=tuning.get("failure_threshold", 10),
         is_not_found_error=exception_matcher("absent_if", absent_if),

@@ -25,7 +25,8 @@ _CALLER_CANCELLED_ERROR: Final = CacheError("the caller was cancelled")
 class _Batch(SharedResult[Mapping[object, object]]):
     #: Set until the loader returns, so that a cancelled load isn't mistaken for absent values.
     error: Exception | None = field(factory=lambda: CacheError("the load was cancelled"))
-    arguments: list[object] = field(factory=list)
+    #: An ordered set.
+    arguments: dict[object, None] = field(factory=dict)
 
 
 class LoadBatcher:
@@ -56,11 +57,14 @@ class LoadBatcher:
         """Load one value as part of a batch. Return ABSENT if the loader omits it."""
         self._arguments_being_looked_up.discard(argument)
         batch = self._collecting_batch
+        if batch is not None and argument in batch.arguments:
+            # Equal arguments can have different keys, but a mapping only has room for one result.
+            return (await self._load_many([argument])).get(argument, ABSENT)
         if batch is not None:
-            batch.arguments.append(argument)
+            batch.arguments[argument] = None
             await batch.done.wait()
         else:
-            batch = self._collecting_batch = _Batch(arguments=[argument])
+            batch = self._collecting_batch = _Batch(arguments={argument: None})
             await self._run(batch)
         error = batch.error
         if error is None or isinstance(error, CacheError) or self._is_outage_error(error):
@@ -78,7 +82,7 @@ class LoadBatcher:
                         break
             finally:
                 self._collecting_batch = None
-            batch.succeed(await self._load_many(batch.arguments))
+            batch.succeed(await self._load_many([*batch.arguments]))
         except Exception as failure:
             batch.fail(failure)
         finally:

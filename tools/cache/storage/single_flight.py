@@ -1,8 +1,8 @@
 """The loads in progress in this process, each running under a lease.
 
-A load continues even if its callers are cancelled. It renews its lease, and stores its result
-unless the key has changed in the meantime. A failed load blocks further loads for a short time, to
-avoid hammering a struggling database.
+A load runs in its own task, so that it can outlive its callers. It renews its lease, and stores its
+result unless the key has changed in the meantime. A failed load blocks further loads for a short
+time, to avoid hammering a struggling database.
 """
 
 import contextvars
@@ -17,7 +17,7 @@ from attrs import define, evolve, field
 
 from ....node.platforms.clocks import monotonic
 from ..connections.event_loops import TaskSpawner
-from ..errors import LOG, CacheError
+from ..errors import LOG, CacheError, LoadInterruptedError
 from .entries import ABSENT, Entry, EntryBody, EntryKind, pack_entry
 from .leases import Lease, run_if_unchanged_command
 from .overload_protection import wait_without_permit
@@ -186,6 +186,8 @@ class InFlightLoads:
     ) -> InFlightLoad:
         """Run a load that has failed in another process, to get its exception in this one."""
         flight = await self.load_without_lease(key, load)
+        if isinstance(flight.error, LoadInterruptedError):
+            return flight
         if flight.error is not None:
             self._remember_failure(failure.write_token, flight, load.retry_delay_ms)
             return flight
@@ -225,6 +227,8 @@ class InFlightLoads:
                     and (result := await serialize_result(flight, load)) is not None
                 ):
                     await self._store_result(flight, lease, load, result, started_at)
+                elif isinstance(flight.error, LoadInterruptedError):
+                    self._tasks.start_soon(self.release_lease, lease)
                 else:
                     await self._store_failure(flight, lease, load, started_at)
                 tasks.cancel_scope.cancel()

@@ -18,11 +18,17 @@ from .batches import LoadBatcher
 _COMMIT_WAIT_TIMEOUT_S: Final = 2.0
 
 
-def connections_in_transaction() -> Sequence[Any]:
-    """Return this thread's Django connections that are in a transaction."""
+def django_connections() -> Any:
+    """Return Django's `connections`, or None if the program doesn't use Django."""
     # Another thread may be in the middle of importing Django.
     connections = getattr(sys.modules.get("django.db"), "connections", None)
-    if connections is None or not sys.modules["django.conf"].settings.configured:
+    is_used = connections is not None and sys.modules["django.conf"].settings.configured
+    return connections if is_used else None
+
+
+def connections_in_transaction() -> Sequence[Any]:
+    """Return this thread's Django connections that are in a transaction."""
+    if (connections := django_connections()) is None:
         return ()
     return [
         each

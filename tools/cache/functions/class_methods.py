@@ -1,0 +1,36 @@
+"""Binds cached class methods, so that `Shop.product.invalidate(7)` receives the class.
+
+Since Python 3.13, `classmethod` no longer calls the `__get__` method of the object that it wraps.
+Nor does it pass on `__set_name__`, so the class body needs a separate object that replaces it.
+"""
+
+import inspect
+from typing import Any
+
+from .blocking import BlockingCached
+from .function import Cached
+
+
+class CachedClassMethod(classmethod):  # type: ignore[type-arg]
+    """A `classmethod` that lets the cached function bind itself to the class."""
+
+    def __get__(self, instance: object, owner: type | None = None) -> Any:
+        return self.__func__.__get__(owner or type(instance), type)
+
+
+class _ClassMethodReplacer:
+    def __set_name__(self, owner: type, own_name: str) -> None:
+        delattr(owner, own_name)
+        for name, value in [*vars(owner).items()]:
+            if type(value) is classmethod and isinstance(value.__func__, Cached | BlockingCached):
+                setattr(owner, name, CachedClassMethod(value.__func__))
+
+
+def prepare_enclosing_class(function: object) -> None:
+    """If a method's class is being defined, arrange to replace its cached class methods."""
+    class_name = getattr(function, "__qualname__", "").rpartition(".")[0]
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_qualname != class_name:
+        frame = frame.f_back
+    if frame is not None:
+        frame.f_locals["__clustrio_class_methods__"] = _ClassMethodReplacer()
