@@ -7,7 +7,7 @@ stopped afterwards, even on errors.
 import heapq
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -72,7 +72,8 @@ def run_plan(
             uses_test_presets=presets, default_node_timeout_ms=plan.node_timeout_ms
         ),
     )
-    with cluster:
+    # Unlike `with cluster`, this doesn't raise an error after a crash, which the history reports.
+    with closing(cluster.start()):
         if cluster.node_timeout_ms != plan.node_timeout_ms:
             progress(
                 f"the machine is busy, so the node timeout is {cluster.node_timeout_ms} ms instead "

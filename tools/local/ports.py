@@ -9,7 +9,7 @@ import contextlib
 import errno
 import random
 import socket
-from typing import Final
+from typing import Any, Final, TypeVar
 from weakref import WeakSet
 
 from attrs import frozen
@@ -24,6 +24,7 @@ _FIRST_PORT: Final = 11000
 _PORT_COUNT: Final = 10000
 BUS_PORT_OFFSET: Final = 10000
 _MAX_PORT: Final = 65_535
+S = TypeVar("S")
 
 
 @frozen
@@ -135,3 +136,19 @@ class ReservedClusterPorts:
 def listen(port: int) -> socket.socket:
     """Listen on a reserved port."""
     return socket.create_server((HOST, port), backlog=socket.SOMAXCONN)
+
+
+def close_in_forked_children(sock: S) -> S:
+    """Return the socket. A child's copy would otherwise keep a dead node's port or link open."""
+    _PARENT_ONLY_SOCKETS.add(sock)
+    return sock
+
+
+def _close_inherited_sockets() -> None:
+    for each in [*_PARENT_ONLY_SOCKETS]:
+        if each.fileno() >= 0:
+            socket.close(each.detach())
+
+
+_PARENT_ONLY_SOCKETS: Final = WeakSet[Any]()
+forking.register_at_fork(after_in_child=_close_inherited_sockets)

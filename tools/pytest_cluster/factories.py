@@ -5,6 +5,7 @@ A cluster is started once per session, or once per worker with pytest-xdist. Bef
 """
 
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import closing
 from typing import TYPE_CHECKING, Protocol
 
 import pytest
@@ -76,7 +77,9 @@ def redis_cluster_proc(
         """A running clustrio.LocalCluster, shared by the whole test session."""
         from .timeline import Timeline
 
-        with new_cluster(request.config, arguments) as cluster, Timeline(cluster) as timeline:
+        # `with cluster` would report a crash again, although it has already failed a test.
+        cluster = new_cluster(request.config, arguments).start()
+        with closing(cluster), Timeline(cluster) as timeline:
             timelines = request.config.stash.setdefault(TIMELINES_KEY, [])
             timelines.append(timeline)
             Isolation.of(request).manage(cluster)

@@ -37,8 +37,8 @@ class FakeRelay:
 class FakeNode(Node):
     """A fake node without a process."""
 
-    def __init__(self, index: int) -> None:
-        super().__init__(make_node_plans()[index], None, None)  # type: ignore[arg-type]
+    def __init__(self, index: int, cluster: LocalCluster) -> None:
+        super().__init__(make_node_plans()[index], None, cluster)  # type: ignore[arg-type]
         self.states: set[str] = set()
 
     @property
@@ -61,7 +61,7 @@ class FakeCluster(LocalCluster):
 
     def __init__(self) -> None:
         super().__init__()
-        self.nodes = [FakeNode(index) for index in range(6)]
+        self.nodes = [FakeNode(index, self) for index in range(6)]
         self._relay = FakeRelay()  # type: ignore[assignment]
 
     def nodes_in_state(self, state: str) -> list[int]:

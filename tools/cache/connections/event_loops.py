@@ -11,8 +11,6 @@ from typing import Any, Final, Protocol, TypeVar
 import anyio
 import trio
 
-from ....node.platforms.clocks import monotonic
-
 K = TypeVar("K")
 T = TypeVar("T")
 EventLoop = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken
@@ -50,21 +48,6 @@ class DeferredTaskSpawner:
         waiting, self._deferred_tasks = self._deferred_tasks, []
         for context, function, args in waiting:
             context.run(group.start_soon, function, *args)
-
-
-class RealClock(trio.abc.Clock):
-    """A trio clock that keeps running under freezegun, unlike the default one."""
-
-    def start_clock(self) -> None:
-        """Do nothing: the clock is always running."""
-
-    def current_time(self) -> float:
-        """Return the monotonic time in seconds."""
-        return monotonic()
-
-    def deadline_to_sleep_time(self, deadline: float) -> float:
-        """Return the seconds until a deadline."""
-        return deadline - monotonic()
 
 
 def current_loop() -> EventLoop:
