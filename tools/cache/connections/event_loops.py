@@ -1,6 +1,7 @@
 """What anyio doesn't offer: tasks that outlive their caller, calls from threads and a map."""
 
 import asyncio
+import sys
 from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
@@ -9,8 +10,6 @@ from typing import Any, Final, Protocol, TypeVar
 
 import anyio
 import trio
-
-from ....node.platforms.clocks import monotonic
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -51,21 +50,6 @@ class DeferredTaskSpawner:
             context.run(group.start_soon, function, *args)
 
 
-class RealClock(trio.abc.Clock):
-    """A trio clock that keeps running under freezegun, unlike the default one."""
-
-    def start_clock(self) -> None:
-        """Do nothing: the clock is always running."""
-
-    def current_time(self) -> float:
-        """Return the monotonic time in seconds."""
-        return monotonic()
-
-    def deadline_to_sleep_time(self, deadline: float) -> float:
-        """Return the seconds until a deadline."""
-        return deadline - monotonic()
-
-
 def current_loop() -> EventLoop:
     """Return the running event loop. Raise RuntimeError if there is none."""
     if trio.lowlevel.in_trio_task():
@@ -91,6 +75,14 @@ def call_soon_threadsafe(loop: EventLoop, function: Callable[[], object]) -> Non
             loop.call_soon_threadsafe(function)
         else:
             loop.run_sync_soon(function)
+
+
+def discard_idle_worker_threads() -> None:
+    """Make trio start new worker threads, because those of the parent process don't exist."""
+    # This is trio's own hook for forks. There is no public way to run it.
+    thread_cache = sys.modules.get("trio._core._thread_cache")
+    if (clear := getattr(thread_cache, "clear_worker_threads", None)) is not None:
+        clear()
 
 
 def start_detached_task(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
