@@ -15,10 +15,10 @@ from .. import REPOSITORY_ROOT
 from .sources import project_files
 
 LINE_LIMITS: Final = {
-    "server": 148_300,
-    "shipped tools": 60_800,
-    "tools/dev": 36_900,
-    "tests": 131_200,
+    "server": 149_000,
+    "shipped tools": 61_400,
+    "tools/dev": 37_000,
+    "tests": 133_200,
 }
 MARKDOWN_WORD_LIMIT: Final = 121_600
 #: The first prefix that matches a path determines its part.

@@ -3,7 +3,7 @@
 import pytest
 
 from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
-from clustrio.tools.dev.bench.search.conditions import condition_rows
+from clustrio.tools.dev.bench.search.conditions import combined_rows, condition_rows
 from clustrio.tools.dev.bench.search.generator import NUMBER, PAYLOAD, Row, command_rows
 from clustrio.tools.dev.bench.search.section import SEARCH, measure_row
 from clustrio.tools.dev.bench.section import Chart, Table
@@ -33,7 +33,8 @@ def test_every_data_command_has_a_valid_generated_request() -> None:
 
 
 def test_row_names_are_unique_and_include_options() -> None:
-    names = [row.name for row in (*command_rows(), *condition_rows())]
+    combined = [row for _, rows in combined_rows() for row in rows]
+    names = [row.name for row in (*command_rows(), *condition_rows(), *combined)]
     assert len(set(names)) == len(names)
     assert {"Large data: BITOP XOR", "Large data: XPENDING start"} <= set(names)
 

@@ -1,8 +1,9 @@
-"""The rows of the search that vary one condition at a time, which no declaration describes."""
+"""The rows of the search that vary conditions and settings, which no declaration describes."""
 
 import json
 from collections.abc import Iterator
 from functools import partial
+from itertools import combinations
 from typing import Final
 
 from .generator import NUMBER, VALUE, Row, repeated
@@ -28,11 +29,37 @@ _OTHER_CLIENTS: Final = {
     "pattern subscribers": (f"PSUBSCRIBE {NUMBER}*", "PUBLISH 0000 text"),
     "watchers": ("WATCH key", "SET key value"),
 }
+#: The combined rows run each typical request with every subset of these settings.
+COMBINED: Final = "Combined settings"
+CLUSTER, TLS, AOF, REPLICA = _COMBINED_SETTINGS = ("cluster", "TLS", "AOF", "replica")
+_TYPICAL_REQUESTS: Final = {
+    "GET": "GET key",
+    "SET": f"SET key {VALUE} EX 3600",
+    "SET of 100 KB": f"SET large {'v' * 100_000}",
+    "INCR": "INCR counter",
+    "HSET": f"HSET hash field {VALUE}",
+    "ZADD": f"ZADD scores {NUMBER} m{NUMBER}",
+    "EVAL": "EVAL return(redis.call('INCR',KEYS[1])) 1 counter",
+    "WATCH and EXEC": f"WATCH key|MULTI|SET key {VALUE}|EXEC",
+}
 _MANY_KEYS: Final = f"MSET {repeated('key:# v', 100_000)}"
 
 
 def _script(text: str, argument: str) -> str:
     return f"EVAL {text.replace(' ', chr(9))} 0 {argument}"
+
+
+def combined_rows() -> Iterator[tuple[tuple[str, ...], list[Row]]]:
+    """Yield each combination of settings, with the rows that share its servers."""
+    for count in range(len(_COMBINED_SETTINGS) + 1):
+        for settings in combinations(_COMBINED_SETTINGS, count):
+            suffix = f" ({', '.join(settings) or 'none'})"
+            setup = f"SET key {VALUE}|XGROUP CREATE s g $ MKSTREAM"
+            row = partial(Row, COMBINED, setup=setup, repetitions=200)
+            rows = [row(name + suffix, text) for name, text in _TYPICAL_REQUESTS.items()]
+            for theirs, ours in map(_OTHER_CLIENTS.__getitem__, ("consumers", "workers")):
+                rows.append(row(f"Waking {theirs.split()[0]}{suffix}", ours, others=(1, theirs)))
+            yield settings, rows
 
 
 def condition_rows() -> Iterator[Row]:

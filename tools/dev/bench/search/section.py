@@ -1,26 +1,33 @@
 """Measures the generated rows, and publishes the distribution of their ratios."""
 
+import ssl
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import zip_longest
+from pathlib import Path
 from statistics import median
-from typing import Final
+from tempfile import TemporaryDirectory
+from typing import Final, cast
 
-from .....node.platforms import sockets
+from .....node.platforms import children, sockets
+from .....slots.hashing import SLOT_COUNT
 from ....common.wire import CallError, LocalConnection, encode
 from ....local.server_process import ServerProcess
+from ....local.shape import HOST
+from ...workloads.light_load import write_certificates
 from ..charts import ratio_histogram
-from ..measure import pinned_servers
+from ..measure import pin_to_cpu, pinned_servers
 from ..results import Sample, SectionResults
 from ..section import Case, Chart, Publication, Section, Setup, Table
 from ..servers import CLUSTRIO, SYSTEM_REDIS
-from ..settings.deployment import flush, wait_for_info
-from .conditions import condition_rows
+from ..settings.deployment import KEY_EXCHANGE_GROUP, flush, start_node, wait_for_info
+from .conditions import AOF, CLUSTER, COMBINED, REPLICA, TLS, combined_rows, condition_rows
 from .generator import NUMBER, PAYLOAD, Row, command_rows
 
 _LISTED_RATIO: Final = 3
+_LISTED_COMBINED_RATIO: Final = 1.5
 _ROUNDS: Final = 3
 
 
@@ -67,10 +74,15 @@ def _connect_other_clients(
             wait_for_info(node, "INFO clients", f"blocked_clients:{number + 1}")
 
 
-def _rounds(server: ServerProcess, row: Row) -> Iterator[float]:
+def _rounds(server: ServerProcess, row: Row, tls_port: int | None) -> Iterator[float]:
     """Yield the CPU time per repetition in each round, or nothing if the server rejects the row."""
     with suppress(CallError), ExitStack() as stack:
-        node = stack.enter_context(closing(LocalConnection(server.port, 120.0)))
+        node = stack.enter_context(closing(LocalConnection(tls_port or server.port, 120.0)))
+        if tls_port:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.set_ecdh_curve(KEY_EXCHANGE_GROUP)
+            node.socket = context.wrap_socket(node.socket)
         flush(node)
         _run(node, row, row.setup, 1)
         if row.cluster_state:
@@ -89,9 +101,13 @@ def _rounds(server: ServerProcess, row: Row) -> Iterator[float]:
             yield (_settled_cpu_s(server) - before_s) / row.repetitions * 1e6
 
 
-def measure_row(servers: Mapping[str, ServerProcess], row: Row) -> list[Sample]:
+def measure_row(
+    servers: Mapping[str, ServerProcess], row: Row, tls_ports: Mapping[str, int] = {}
+) -> list[Sample]:
     """Let the servers take turns, and keep the best round of each, which has the least noise."""
-    runs: list[Iterable[float]] = [_rounds(each, row) for each in servers.values()]
+    runs: list[Iterable[float]] = [
+        _rounds(each, row, tls_ports.get(name)) for name, each in servers.items()
+    ]
     if row.others[0] > 1000:  # There aren't enough file descriptors for all servers at once.
         runs = [list(each) for each in runs]
     rounds = zip(*zip_longest(*runs), strict=True)
@@ -111,6 +127,34 @@ def _measure_on_new_servers(commands: Mapping[str, tuple[str, ...]], row: Row) -
         return measure_row(servers, row)
 
 
+def _start_combined(
+    stack: ExitStack, command: Sequence[str], settings: Sequence[str]
+) -> tuple[ServerProcess, int]:
+    """Start a primary with some settings, and return it with its TLS port, or 0."""
+    directory = Path(stack.enter_context(TemporaryDirectory()))
+    write_certificates(directory)
+    options = (
+        f"--auto-aof-rewrite-percentage 0 --appendonly {'yes' if AOF in settings else 'no'}".split()
+    )
+    options += ["--save", "", "--cluster-enabled", "yes" if CLUSTER in settings else "no"]
+    start = partial(start_node, stack, command, options, directory if TLS in settings else None)
+    primary, tls_port, bus_port = start()
+    node = stack.enter_context(closing(LocalConnection(primary.port)))
+    if CLUSTER in settings:
+        node.call("CLUSTER", "ADDSLOTSRANGE", 0, SLOT_COUNT - 1)
+        wait_for_info(node, "CLUSTER INFO", "cluster_state:ok")
+    if REPLICA in settings:
+        replica = stack.enter_context(closing(LocalConnection(start()[0].port)))
+        if CLUSTER in settings:
+            replica.call("CLUSTER", "MEET", HOST, tls_port or primary.port, bus_port)
+            wait_for_info(replica, "CLUSTER INFO", "cluster_state:ok")
+            replica.call("CLUSTER", "REPLICATE", cast("bytes", node.call("CLUSTER", "MYID")))
+        else:
+            replica.call("REPLICAOF", HOST, tls_port or primary.port)
+        wait_for_info(node, "INFO replication", "state=online")
+    return primary, tls_port
+
+
 def _cases(setup: Setup) -> Iterator[Case]:
     sockets.raise_descriptor_limit(20_000)
     commands = {name: command for name, command in setup.servers.items() if name != SYSTEM_REDIS}
@@ -119,6 +163,15 @@ def _cases(setup: Setup) -> Iterator[Case]:
             yield Case(row.name, partial(measure_row, servers, row))
     for row in condition_rows():
         yield Case(row.name, partial(_measure_on_new_servers, commands, row))
+    server_cpu = min(children.pinnable_processors(), default=None)
+    for settings, rows in combined_rows():
+        with ExitStack() as stack, pinned_servers({}, ()):
+            servers, tls_ports = {}, {}
+            for name, command in commands.items():
+                servers[name], tls_ports[name] = _start_combined(stack, command, settings)
+                pin_to_cpu(servers[name], server_cpu)
+            for row in rows:
+                yield Case(row.name, partial(measure_row, servers, row, tls_ports))
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
@@ -127,11 +180,13 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
         for ratio in results.values(case, CLUSTRIO, "ratio"):
             kind, _, label = case.partition(": ")
             by_kind.setdefault(kind, {})[label] = round(ratio, 1)
-    rows = [["Kind", "Rows", "Median", f"Every row with a ratio above {_LISTED_RATIO}"]]
+    heading = (
+        f"Every ratio above {_LISTED_RATIO}, or {_LISTED_COMBINED_RATIO} for combined settings"
+    )
+    rows = [["Kind", "Rows", "Median", heading]]
     for kind, found in by_kind.items():
-        slow = sorted(
-            (each for each in found if found[each] > _LISTED_RATIO), key=found.__getitem__
-        )
+        limit = _LISTED_COMBINED_RATIO if kind == COMBINED else _LISTED_RATIO
+        slow = sorted((each for each in found if found[each] > limit), key=found.__getitem__)
         listed = "; ".join(f"`{label}` {found[label]}" for label in reversed(slow))
         rows.append([kind, str(len(found)), f"{median(found.values()):.1f}", listed or "None"])
     yield Table("search", rows)

@@ -35,6 +35,8 @@ _CLIENT_COUNT: Final = 20
 #: How many pipelines each client sends in a run, by their depth.
 _PIPELINES_BY_DEPTH: Final = {1: 600, 16: 200, 2000: 3}
 _TIMEOUT_S: Final = 60.0
+#: The only one that Redis accepts. Clustrio would otherwise use the system's preferred group.
+KEY_EXCHANGE_GROUP: Final = "prime256v1"
 _encode_cached: Final = cache(encode_requests)
 
 
@@ -62,6 +64,23 @@ def flush(node: LocalConnection) -> None:
     wait_for_info(node, "INFO memory", "lazyfree_pending_objects:0")
 
 
+def start_node(
+    stack: ExitStack, command: Sequence[str], options: list[str], certificates: Path | None
+) -> tuple[ServerProcess, int, int]:
+    """Start a server, and return it with its TLS port (0 without certificates) and bus port."""
+    bus, tls = reserve_port(), reserve_port()
+    stack.callback(bus.release)
+    stack.callback(tls.release)
+    options = [*options, "--cluster-port", str(bus.port), "--repl-diskless-sync-delay", "0"]
+    if certificates is not None:
+        options += ["--tls-port", str(tls.port), "--tls-auth-clients", "no"]
+        options += ["--tls-cluster", "yes", "--tls-replication", "yes"]
+        for name, file in (("cert", "node"), ("key", "node"), ("ca-cert", "ca")):
+            options += [f"--tls-{name}-file", str(certificates / f"{file}.pem")]
+    server = stack.enter_context(ServerProcess(command, options))
+    return server, tls.port if certificates else 0, bus.port
+
+
 def _greet(client: socket.socket, requests: str) -> None:
     connection = RespConnection(client)
     client.sendall(encode_requests(requests))
@@ -78,30 +97,16 @@ class Deployment:
     ) -> None:
         self._peer, self._cpu = peer, cpu
         self._tls_context = ssl.create_default_context(cafile=directory / "ca.pem")
-        # Otherwise, the cost of a handshake would depend on the system's OpenSSL configuration.
-        self._tls_context.set_ecdh_curve("prime256v1")
-        self._servers: list[ServerProcess] = []
-        self._tls_ports: list[int] = []
-        for _ in range(2):
-            bus, tls = reserve_port(), reserve_port()
-            stack.callback(bus.release)
-            stack.callback(tls.release)
-            options = f"--cluster-enabled yes --cluster-port {bus.port}".split()
-            options += ["--repl-diskless-sync-delay", "0", "--auto-aof-rewrite-percentage", "0"]
-            if peer is Peer.TLS_REPLICA:
-                options += ["--tls-port", str(tls.port), "--tls-auth-clients", "no"]
-                options += ["--tls-cluster", "yes", "--tls-replication", "yes"]
-                for name, file in (("cert", "node"), ("key", "node"), ("ca-cert", "ca")):
-                    options += [f"--tls-{name}-file", str(directory / f"{file}.pem")]
-            self._servers.append(stack.enter_context(ServerProcess(command, options)))
-            self._tls_ports.append(tls.port)
+        self._tls_context.set_ecdh_curve(KEY_EXCHANGE_GROUP)
+        options = ["--cluster-enabled", "yes", "--auto-aof-rewrite-percentage", "0"]
+        certificates = directory if peer is Peer.TLS_REPLICA else None
+        started = [start_node(stack, command, options, certificates) for _ in range(2)]
+        self._servers, self._tls_ports, bus_ports = zip(*started, strict=True)
         self._nodes = [
             stack.enter_context(closing(LocalConnection(each.port, _TIMEOUT_S)))
             for each in self._servers
         ]
-        self._form_cluster(
-            tls.port if peer is Peer.TLS_REPLICA else self._servers[1].port, bus.port
-        )
+        self._form_cluster(self._tls_ports[1] or self._servers[1].port, bus_ports[1])
 
     def _form_cluster(self, peer_port: int, peer_bus_port: int) -> None:
         first, second = self._nodes

@@ -9,6 +9,7 @@ from .checks.stored_writes import aof_file_contents
 from .cluster import Cluster, Node
 
 REPAIR_COMMAND: Final = "clustrio dump --fix /data/appendonlydir/appendonly.aof.manifest"
+_PATIENCE_S: Final = 30
 
 
 def has_damaged_aof(node: Node) -> bool:
@@ -36,12 +37,13 @@ def resume_durable_shards(cluster: Cluster, refused_nodes: set[Node]) -> None:
         members = [n for n in cluster.nodes if n.shard.shard_id == shard_id and n.shard.member]
         states = {node: node.shard.driver.member.state for node in members}
         newest = max(members, key=lambda node: states[node].log_position, default=None)
-        config = None if newest is None else states[newest].config
-        if newest is None or config is None or any(node.shard.is_primary for node in members):
+        if newest is None or any(node.shard.is_primary for node in members):
             continue
-        incomplete = {node for node in members if states[node].is_log_incomplete}
-        voter_ids = {*config.voters} - {node.node_id for node in incomplete}
-        is_blocked = len(voter_ids) < config.quorum or "TAKEOVER" in newest.plan_state_and_reason[1]
-        if is_blocked and incomplete & refused_nodes and newest.has_logged("FAILOVER TAKEOVER"):
+        # The plan can't always tell that no member is electable, but the log gives the same advice.
+        has_waited = all(cluster.now > node.started_at + _PATIENCE_S for node in cluster.nodes)
+        is_advised = "TAKEOVER" in newest.plan_state_and_reason[1] or (
+            has_waited and newest.has_logged("FAILOVER TAKEOVER")
+        )
+        if is_advised and any(states[n].is_log_incomplete for n in refused_nodes & {*members}):
             newest.log_action("CLUSTER FAILOVER TAKEOVER")
             newest.call("CLUSTER", "FAILOVER", "TAKEOVER")
