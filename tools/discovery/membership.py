@@ -34,7 +34,19 @@ def removed_ports(views: Mapping[int, View]) -> set[int]:
     ]
     members = {port for witness in witnesses for port in listed[witness]}
     was_reset = {port for port, view in views.items() if len(view) == 1 and port not in listed}
-    return was_reset | (views.keys() - members if witnesses else set())
+    return (was_reset | (views.keys() - members if witnesses else set())) - _joining_ports(views)
+
+
+def _joining_ports(views: Mapping[int, View]) -> set[int]:
+    """Return the ports of the nodes that respond, and are on either side of a handshake."""
+    return {
+        side
+        for port, view in views.items()
+        for line in view.values()
+        if "handshake" in line.flags
+        for side in (port, line.address.port)
+        if views.get(side)
+    }
 
 
 def query_member_ports(ports: Sequence[int], password: str | None, timeout_s: float) -> list[int]:

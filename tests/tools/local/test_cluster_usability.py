@@ -77,7 +77,7 @@ def test_local_cluster_increases_default_node_timeout_that_is_too_short_to_form(
     """No node can answer within a millisecond, so the cluster would never form with that
     timeout.
     """
-    monkeypatch.setattr("clustrio.tools.local.cluster._STARTUP_STALL_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("clustrio.tools.local.cluster_lifecycle._STARTUP_STALL_TIMEOUT_S", 0.3)
     with LocalCluster(3, 0, _internal=InternalOptions(default_node_timeout_ms=1)) as cluster:
         assert cluster.node_timeout_ms > 1
         reply = cluster.nodes[2].call("CONFIG", "GET", "cluster-node-timeout")

@@ -7,11 +7,16 @@ from clustrio.tools.discovery.membership import View, removed_ports
 
 
 def view_of(ports: str) -> View:
-    """Return a view that lists these ports, of which port 1 owns all slots."""
+    """Return a view that lists these ports, of which port 1 owns all slots.
+
+    The ports after a `+` are in a handshake.
+    """
+    members, _, handshakes = ports.partition("+")
     return parse_nodes(
         "".join(
-            f"id{port} 127.0.0.1:{port}@1 master - 0 0 1 connected{' 0-16383' * (port == '1')}\n"
-            for port in ports
+            f"id{port} 127.0.0.1:{port}@1 {'handshake' if port in handshakes else 'master'} "
+            f"- 0 0 1 connected{' 0-16383' * (port == '1' and port in members)}\n"
+            for port in members + handshakes
         )
     )
 
@@ -26,6 +31,10 @@ def view_of(ports: str) -> View:
         pytest.param(["12", "12", ""], {3}, id="removed and dead"),
         pytest.param(["12", "12", "1234", "1234"], {3, 4}, id="removed while down, and restarted"),
         pytest.param(["123", "", "13"], set(), id="new member that never met a dead one"),
+        pytest.param(["12", "12", "3+1"], set(), id="new node has sent MEET"),
+        pytest.param(["12+3", "12", "3"], set(), id="member has sent MEET"),
+        pytest.param(["12+3", "12", "13"], set(), id="member has answered MEET"),
+        pytest.param(["12+3", "12", ""], {3}, id="handshake with a removed, dead node"),
     ],
 )
 def test_removed_ports(lists: list[str], removed: set[int]) -> None:
