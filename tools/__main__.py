@@ -142,10 +142,18 @@ def _suggest_subcommand(typed: str) -> str:
 
     if typed in CLONE_SUBCOMMANDS:
         return " It is only available in a clone of Clustrio's repository, after `make install`."
-    name = {**admin.ALIASES, **admin.SYNONYMS, **_SYNONYMS}.get(typed, typed)
-    if name in admin.SUBCOMMANDS and name not in SUBCOMMANDS:
-        return f" Did you mean 'cluster {name}'?"
-    return did_you_mean(name, SUBCOMMANDS)
+    name = {**admin.SYNONYMS, **_SYNONYMS}.get(typed, typed)
+    return did_you_mean(name, [*SUBCOMMANDS, *admin.SUBCOMMANDS])
+
+
+def _find_subcommand(name: str) -> Subcommand | None:
+    """Return a subcommand, which can also be an admin command that `--help` doesn't list."""
+    if name in SUBCOMMANDS:
+        return SUBCOMMANDS[name]
+    from .admin import cli as admin
+
+    is_admin_command = name in admin.SUBCOMMANDS or name in admin.ALIASES
+    return Subcommand(".admin.cli", "", (name,)) if is_admin_command else None
 
 
 def _dispatch(args: Sequence[str]) -> int:
@@ -161,7 +169,7 @@ def _dispatch(args: Sequence[str]) -> int:
     if first in ("-v", "--version"):
         print(f"clustrio {__version__}")
         return 0
-    subcommand = SUBCOMMANDS.get(first)
+    subcommand = _find_subcommand(first)
     if subcommand is None:
         hint = _suggest_subcommand(first) or "\n\n" + help_text()
         print(f"clustrio: unknown subcommand {first!r}.{hint}", file=sys.stderr)

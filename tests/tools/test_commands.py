@@ -27,7 +27,8 @@ def test_python_m_clustrio_prints_version() -> None:
     ("words", "meant"),
     [
         (["upp"], "'up'"),
-        (["rebalance"], "'cluster rebalance'"),
+        (["rebalnce"], "'rebalance'"),
+        (["forget"], "'del-node'"),
         (["move"], "'reshard'"),
         (["cluster", "forget"], "'del-node'"),
         (["cluster", "nodez"], "'nodes'"),
@@ -45,6 +46,15 @@ def test_mistyped_subcommand_or_option_gets_suggestion(
         code = int(exit_info.code or 0)
     assert code == 2
     assert f"Did you mean {meant}?" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["create", "rebalance", "add-node"])
+def test_admin_commands_work_without_their_prefix(
+    name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit, match="0"):
+        main([name, "--help"])
+    assert f"clustrio cluster {name} " in capsys.readouterr().out
 
 
 def test_did_you_mean_is_empty_without_close_match() -> None:

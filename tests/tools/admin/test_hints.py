@@ -2,6 +2,7 @@
 
 import ast
 import re
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -102,6 +103,33 @@ def test_missing_or_ambiguous_node_argument_is_usage_error(operator: HintRunner)
         .assert_exit_code(2)
         .err
     )
+
+
+def test_address_and_slots_in_the_wrong_form_get_a_suggestion(
+    operator: HintRunner, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert "as 127.0.0.1:7009" in operator.run("meet", "127.0.0.1", 7009).assert_exit_code(2).err
+    with pytest.raises(SystemExit):
+        operator.run("reshard", "--slots", "0-99")
+    assert "use --slot-ranges 0-99" in capsys.readouterr().err
+
+
+def test_port_that_accepts_but_never_answers_may_be_the_bus_port(operator: HintRunner) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        port = silent.getsockname()[1]
+        result = operator.run("check", f"127.0.0.1:{port}", "--connect-timeout", 0.1)
+    assert f"the client port is probably {port - 10_000}" in result.assert_exit_code(1).err
+
+
+@pytest.mark.slow
+def test_reshard_hint_for_a_replica_never_moves_slots_to_their_source(
+    operator: HintRunner, shared_cluster: LocalCluster
+) -> None:
+    source = shared_cluster.current_primaries()[0]
+    (replica,) = shared_cluster.replicas_of(source)
+    options = ("--from", source.address, "--to", replica.address, "--slots", 1, "--dry-run")
+    refused = operator.run("reshard", source.address, *options).assert_exit_code(1)
+    assert f"{source.address} -> " in operator.follow(refused).out
 
 
 # --- following hints ------------------------------------------------------------------------------

@@ -44,6 +44,8 @@ def test_inspection_commands_work_on_valkey_cluster(cluster: LocalCluster) -> No
     assert info["keys"] == 200
     rows = run_admin("nodes", address, "--json").assert_exit_code().document["nodes"]
     assert {row["health"] for row in rows} == {"ok"}
+    is_mixed = {row["server"] for row in rows} == {"clustrio", "valkey"}
+    assert ("valkey" in run_admin("nodes", address).out) == is_mixed
     assert run_admin("slots", address).assert_exit_code().out.count("slots  ") == 3
     assert "ops/s" in run_admin("top", address).assert_exit_code().out
     assert "200 keys seen" in run_admin("bigkeys", address).assert_exit_code().out

@@ -76,6 +76,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     if options.new is None and options.address:
         *options.address, options.new = options.address
+    if len(options.address) == 1 and (options.new or "").isdecimal():
+        host = options.address[0]
+        if ":" not in host and not host.isdecimal():
+            raise UsageError(f"give the address of the new node as {host}:{options.new}")
     if options.replica and len(options.address) > 1 and ":" in options.address[0]:
         raise UsageError("too many arguments: to choose the primary, use --replica-of NODE")
     require_one_address(options)

@@ -12,6 +12,7 @@ many slots an earlier run moved, so it prints a command with --slot-ranges to us
 """
 
 import argparse
+import re
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -55,7 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
-        "--slots", "--cluster-slots", type=positive_int, metavar="N", help="number of slots to move"
+        "--slots", "--cluster-slots", type=_slot_count, metavar="N", help="number of slots to move"
     )
     which.add_argument(
         "--until", type=positive_int, metavar="N", help="move slots until the target has N"
@@ -66,6 +67,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_slot_move_options(parser)
 
 
+def _slot_count(text: str) -> int:
+    if re.fullmatch(r"\d+([-,]\d+)+", text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a count: use --slot-ranges {text}")
+    return positive_int(text)
+
+
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     if (requested := options.slots or options.until or 0) > SLOT_COUNT:
         raise UsageError(f"a cluster has only {SLOT_COUNT} slots, not {requested}")
@@ -73,9 +80,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         _prompt_for_missing_options(cluster, options, screen)
         target = cluster.find(options.to)
         if not target.is_primary:
-            primary = target.nodes_line.primary_id or ""
-            hint = f"specify its primary: {command_line_with_overrides(options, to=primary[:8])}"
-            raise AdminError(f"{target.name} is a replica", hint)
+            raise AdminError(f"{target.name} is a replica", _primary_hint(cluster, options, target))
         require_reachable([target], "to receive slots")
         sources, requested_slots = _parse_selection(cluster, options, target)
         migration_options = parse_move_options(options)
@@ -112,6 +117,19 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         return CommandResult(True, {**fields, **move_stats_json(moved)})
 
 
+def _primary_hint(cluster: Cluster, options: argparse.Namespace, replica: Member) -> str:
+    """Suggest the primary of `replica` as the target, or another one if that is a source."""
+    sources = _source_ids(cluster, options) or []
+    own = replica.nodes_line.primary_id or ""
+    others = [node.node_id for node in cluster.primaries if node.node_id not in sources]
+    if own not in sources:
+        return f"specify its primary: {command_line_with_overrides(options, to=own[:8])}"
+    if not others:
+        return "specify a primary that isn't in --from, or add one with 'meet'"
+    command = command_line_with_overrides(options, to=others[0][:8])
+    return f"its primary is a source, so specify another one: {command}"
+
+
 @contextmanager
 def _with_resume_hint(
     options: argparse.Namespace, moves: Sequence[SlotMove], screen: CommandOutput
@@ -132,15 +150,17 @@ def _with_resume_hint(
         raise AdminError(failure.text, join_hint_lines(failure.hint, resume)) from None
 
 
+def _source_ids(cluster: Cluster, options: argparse.Namespace) -> list[str] | None:
+    if options.sources in (None, "all"):
+        return None
+    return [cluster.find_primary(name).node_id for name in options.sources.split(",") if name]
+
+
 def _parse_selection(
     cluster: Cluster, options: argparse.Namespace, target: Member
 ) -> tuple[list[str] | None, SlotSet | None]:
     """Return the IDs of the sources and the slots to move. None allows any of them."""
-    sources = None
-    if options.sources not in (None, "all"):
-        sources = [
-            cluster.find_primary(name).node_id for name in options.sources.split(",") if name
-        ]
+    sources = _source_ids(cluster, options)
     if options.slot_ranges is None:
         return sources, None
     try:

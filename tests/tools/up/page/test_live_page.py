@@ -295,6 +295,21 @@ def test_live_page_moves_token_from_url_to_session_storage(
     assert browser.page.evaluate(f"sessionStorage.getItem('token') === {token}")
 
 
+def test_live_page_without_token_says_how_to_get_one(
+    browser: Browser, control: ControlPort
+) -> None:
+    try:
+        browser.page.evaluate("sessionStorage.clear()")
+        browser.page.reload()
+        browser.page.wait_for_selector("#headline:has-text('has no access token')")
+        assert "Simulated" not in browser.text("#top")
+    finally:
+        browser.page.goto("about:blank")
+        # The console has reported the rejected request.
+        browser.page_errors.clear()
+        open_page(browser, control)
+
+
 def test_browser_opens_only_with_display_and_terminal_outside_ci() -> None:
     screen = {"DISPLAY": ":0"}
     assert has_local_display(screen, is_terminal=True)

@@ -39,7 +39,8 @@ export class Live {
       try {
         const response = await fetch(`/events?after=${this.lastSeq}${quiet}`, { headers: this.headers(), signal: this.abortController.signal });
         if (response.status === 403) {
-          this.onChange('The access token of this page is no longer valid. Reopen it with: clustrio page');
+          const problem = this.token ? 'The access token of this page is no longer valid' : 'This page has no access token';
+          this.onChange(`${problem}. Reopen it with: clustrio page`);
           return;
         }
         this.onChange('');

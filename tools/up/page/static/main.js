@@ -282,6 +282,7 @@ $('single').addEventListener('change', event => {
 });
 if (!source.isLive) {
   source.setUpPage(restart);
+  setText($('source'), 'Simulated in your browser');
   for (const element of document.querySelectorAll('.simulated')) element.hidden = false;
   for (const element of document.querySelectorAll('.live')) element.hidden = true;
   const form = $('setup').querySelector('form').elements;
