@@ -15,7 +15,11 @@ from clustrio.tools.cli.command_syntax import full_command_name
 from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.dev.docs import classes, commands
 from clustrio.tools.dev.docs.__main__ import write_pages
-from clustrio.tools.dev.docs.collect import copy_documented_modules, format_parameters_as_list
+from clustrio.tools.dev.docs.collect import (
+    convert_to_page,
+    copy_documented_modules,
+    format_parameters_as_list,
+)
 from clustrio.tools.dev.docs.examples import read_examples, record_transcript
 from clustrio.tools.dev.docs.status import Navigation, page_statuses
 from clustrio.tools.dev.gen import differences
@@ -40,6 +44,11 @@ def test_docs_navigation_and_pages_match(tmp_path: Path, monkeypatch: pytest.Mon
         for path in REPOSITORY_ROOT.glob("docs/pages/**/*.md")
     )
     assert {path.as_posix() for path in written} - set(pages) == set()
+
+
+def test_tour_shows_the_paths_of_its_source_links() -> None:
+    path = REPOSITORY_ROOT / "docs/pages/how/tour.md"
+    assert "slots/router.py" in convert_to_page(path.read_text("utf-8"), path)
 
 
 def test_docs_page_inherits_section_status_unless_it_has_its_own() -> None:

@@ -18,7 +18,7 @@ _DOCS_DIRECTORY: Final = REPOSITORY_ROOT / "docs"
 _PAGES_DIRECTORY: Final = _DOCS_DIRECTORY / "pages"
 #: Pages can link to the reference as if it were here.
 _REFERENCE_DIRECTORY: Final = _PAGES_DIRECTORY / "reference"
-#: The base URL for links to source files. If it is empty, the links become plain text.
+#: The base URL for links to source files. If it is empty, pages show the paths instead.
 _SOURCE_URL: Final = os.environ.get("SOURCE_URL", "")
 #: Image formats that are copied to the site.
 _IMAGE_SUFFIXES: Final = frozenset({".svg", ".png"})
@@ -85,11 +85,12 @@ def _convert_prose(text: str, path: Path) -> str:
         if _is_page(target) or target.suffix in _IMAGE_SUFFIXES:
             address = os.path.relpath(site_path_of(target), site_path_of(path).parent)
             return f"[{found[1]}]({address}{found[3] or ''})"
-        return (
-            f"[{found[1]}]({_SOURCE_URL}/{target.relative_to(REPOSITORY_ROOT)})"
-            if _SOURCE_URL
-            else found[1]
-        )
+        source = target.relative_to(REPOSITORY_ROOT).as_posix()
+        if _SOURCE_URL:
+            return f"[{found[1]}]({_SOURCE_URL}/{source})"
+        if source.endswith(found[1].strip("`/")):
+            return f"`{source}`"
+        return f"{found[1]} <small>(`{source}`)</small>"
 
     def fold(found: re.Match[str]) -> str:
         head = '<details class="files" markdown="1">\n<summary>Files</summary>'
