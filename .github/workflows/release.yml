@@ -86,7 +86,7 @@ jobs:
           GH_TOKEN: ${{ github.token }}
           TAG: ${{ github.ref_name }}
 
-  # Needs a trusted publisher on PyPI; see CONTRIBUTING.md.
+  # Needs a trusted publisher on PyPI; see tools/dev/release/README.md.
   pypi:
     needs: publish
     runs-on: ubuntu-latest

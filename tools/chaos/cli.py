@@ -18,6 +18,7 @@ from typing import Final, TextIO
 from attrs import evolve
 
 from ...slots.address import Address
+from ..admin.options import positive_int
 from ..admin.screen import colorize, format_count
 from ..common.argument_parsing import Parser, did_you_mean, format_os_error
 from ..local.errors import LocalServerError
@@ -47,6 +48,7 @@ from .plan import (
     Plan,
     parse_plan_untrusted,
     with_duration,
+    with_node_timeout,
 )
 from .random_faults import plan_from_seed
 from .report import json_report, text_report
@@ -197,6 +199,12 @@ def _add_plan_override_options(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--duration", type=float, metavar="S", help="scale the plan to S seconds")
     parser.add_argument(
+        "--node-timeout",
+        type=positive_int,
+        metavar="MS",
+        help="use this node timeout; a longer one than the plan's also makes the faults longer",
+    )
+    parser.add_argument(
         "--like-redis",
         action="store_true",
         help="fail over only after the node timeout, and migrate slots key by key",
@@ -251,6 +259,9 @@ def _list_plans_and_faults(options: argparse.Namespace) -> int:
 def _apply_plan_overrides(plan: Plan, options: argparse.Namespace) -> Plan:
     if options.seed is not None:
         plan = evolve(plan, seed=options.seed)
+    if options.node_timeout is not None:
+        plan = with_node_timeout(plan, max(plan.node_timeout_ms, options.node_timeout))
+        plan = evolve(plan, node_timeout_ms=options.node_timeout)
     if options.duration is not None:
         plan = with_duration(plan, options.duration)
     return evolve(plan, like_redis=plan.like_redis or options.like_redis)

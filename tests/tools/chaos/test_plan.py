@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from clustrio.tools.chaos.cli import builtin_plans, load_plan
+from clustrio.tools.chaos.cli import _select_plan, builtin_plans, load_plan, make_parser
 from clustrio.tools.chaos.history import plan_to_dict
 from clustrio.tools.chaos.plan import (
     DEFAULT_WORKLOADS,
@@ -150,6 +150,12 @@ def test_bundled_chaos_plans_load_and_have_descriptions() -> None:
     recipe = plans["jepsen"]
     assert recipe.node_timeout_ms == 2000
     assert recipe.options["cluster-replica-validity-factor"] == "0"
+
+
+@pytest.mark.parametrize(("timeout_ms", "fault_s"), [(1000, 26), (30_000, 52)])
+def test_node_timeout_option_never_shortens_faults(timeout_ms: int, fault_s: int) -> None:
+    plan = _select_plan(make_parser().parse_args(["run", "outages", f"--node-timeout={timeout_ms}"]))
+    assert (plan.node_timeout_ms, plan.faults[0].for_s) == (timeout_ms, fault_s)
 
 
 def test_unknown_chaos_plan_name_error_lists_available_plans() -> None:

@@ -38,6 +38,6 @@ def add_notices(pages: Path) -> None:
     for name, status in page_statuses(settings["project"]["nav"]):
         path = pages / name
         title, _, body = path.read_text(encoding="utf-8").partition("\n")
-        link = Path(os.path.relpath(pages / "about.md", path.parent)).as_posix()
-        notice = f"[**{status.capitalize()}.**]({link}#project-status) {_NOTICE_BY_STATUS[status]}"
+        link = Path(os.path.relpath(pages / "reference/stability.md", path.parent)).as_posix()
+        notice = f"[**{status.capitalize()}.**]({link}#maturity) {_NOTICE_BY_STATUS[status]}"
         path.write_text(f"{title}\n\n{notice}\n{{ .status data-search-exclude }}\n{body}", "utf-8")
