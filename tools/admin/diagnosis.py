@@ -178,7 +178,6 @@ def find_problems(
     cluster: Cluster,
     shards: Sequence[DurableShard],
     *,
-    with_stray_keys: bool = False,
     probed: tuple[SlotSet, dict[str, str]] | None = None,
 ) -> list[Problem]:
     """Return all problems, most serious first.
@@ -225,8 +224,6 @@ def find_problems(
     found += _health_problems(
         cluster, is_explained=any(shard.lease_holder is None for shard in shards)
     )
-    if with_stray_keys:
-        found += _stray_key_problems(cluster, shards)
     return found or _unserved_slot_problems(*probed or find_unserved_slots(cluster))
 
 
@@ -378,7 +375,7 @@ def _unreachable_node_problem(
         hint = cluster.lost_primary_hint(node)
     elif wait := _describe_failover_wait(cluster, node):
         text += f". {wait}"
-        hint = cluster.lost_primary_hint(node)
+        hint = cluster.lost_primary_hint(node, can_elect=has_majority)
     elif reachable_replicas and has_majority:
         text += f" until {reachable_replicas[0]} has taken over"
         # In a durable shard, a takeover can lose acknowledged writes.
@@ -390,7 +387,7 @@ def _unreachable_node_problem(
                 f"cluster-node-timeout, read the log of {reachable_replicas[0]}, or {hint}"
             )
         elif reachable_replicas[0] not in durable:
-            takeover = cluster.takeover_command_line(node)
+            takeover = cluster.promotion_command_line(node, "--takeover")
             hint += f"; if it is permanently lost and no replica is elected, run: {takeover}"
     return Problem("unreachable", text, (node.name,), hint=hint)
 
@@ -462,24 +459,6 @@ def _health_problems(cluster: Cluster, *, is_explained: bool) -> list[Problem]:
             hint = f"promote it, because it may have the only copy of its keys: {promote}"
             hint = hint if cluster.uncovered_slots() else ""
             found.append(Problem("orphan", text, (node.name,), hint=hint))
-    return found
-
-
-def _stray_key_problems(cluster: Cluster, shards: Sequence[DurableShard]) -> list[Problem]:
-    found = []
-    opened = open_slots(cluster)
-    # The primary of a durable shard rejects requests for its keys unless it holds the lease.
-    refusing = {name for shard in shards for name in shard.nodes if name != shard.lease_holder}
-    for node in cluster.primaries:
-        if node.is_reachable and node.name not in refusing:
-            counts = key_counts_by_slot(node, node.nodes_line.slots.complement() - opened)
-            if counts:
-                slots = SlotSet.of(counts)
-                text = (
-                    f"{node.name} holds {sum(counts.values())} keys in slots that it does not own: "
-                )
-                text += format_slot_ranges(slots)
-                found.append(Problem("stray-keys", text, (node.name,), slots))
     return found
 
 

@@ -187,18 +187,21 @@ class Cluster(AbstractContextManager["Cluster"]):
         role = ["--replica-of", primary.name] if primary else []
         return self.hint_command_line("meet", "NEW_HOST:PORT", *role)
 
-    def takeover_command_line(self, lost: Member) -> str:
+    def promotion_command_line(self, lost: Member, option: str) -> str:
         """Return the command line that promotes the best replica of an unreachable primary."""
         # Name the primary. If the command named the replica, and that had been promoted in the
         # meantime, it would fail over a second time.
-        return self.hint_command_line("failover", lost.node_id[:8], "--takeover")
+        return self.hint_command_line("failover", lost.node_id[:8], option)
 
-    def lost_primary_hint(self, lost: Member) -> str:
-        """Suggest what to do about an unreachable primary that owns slots."""
+    def lost_primary_hint(self, lost: Member, *, can_elect: bool = False) -> str:
+        """Suggest what to do about an unreachable primary that owns slots.
+
+        can_elect: Whether a majority is known to be reachable, so that no takeover is needed.
+        """
         start = f"start {lost.name} again; if it is permanently lost, "
         if any(replica.is_reachable for replica in self.replicas_of(lost)):
-            takeover = self.takeover_command_line(lost)
-            return f"{start}promote its replica, which may be missing the last writes: {takeover}"
+            promote = self.promotion_command_line(lost, "--force" if can_elect else "--takeover")
+            return f"{start}promote its replica, which may be missing the last writes: {promote}"
         fix = self.hint_command_line("fix", "--fix-with-unreachable-primaries")
         return f"{start}reassign its slots without their keys: {fix}"
 

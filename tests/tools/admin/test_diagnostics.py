@@ -1,5 +1,6 @@
 """Tests that `check` reports root causes and fixes."""
 
+import shlex
 from collections.abc import Iterator
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 
-from ...support.admin_commands import run_admin
+from ...support.admin_commands import run_admin, unconfigured_nodes
 
 pytestmark = pytest.mark.slow
 
@@ -85,3 +86,35 @@ def test_nodes_counts_a_slot_once_while_a_replaced_primary_still_claims_it() -> 
         cluster.failover(4, "TAKEOVER")
         shown = run_admin("nodes", cluster.node(4).address).out
     assert shown.startswith("the cluster serves all 16,384 slots\n")
+
+
+_PASSWORD = "ACL SETUSER default >secret"
+
+
+@pytest.mark.parametrize(
+    ("server", "commands", "is_reported"),
+    [
+        ("clustrio", [], False),
+        ("clustrio", ["CONFIG SET requirepass secret"], True),
+        ("clustrio", ["ACL SETUSER default off"], True),
+        ("clustrio", ["ACL SETUSER default -@admin"], True),
+        ("clustrio", ["CONFIG SET masterauth secret", _PASSWORD], False),
+        ("clustrio", [f"CONFIG SET cluster-secret {'s' * 32}", _PASSWORD], False),
+        # In this round of a rotation, the node doesn't use the secret yet.
+        ("clustrio", [f"""CONFIG SET cluster-secret '"" {"s" * 32}'""", _PASSWORD], True),
+        pytest.param("redis", [], False, marks=pytest.mark.redis_server),
+        pytest.param("redis", [_PASSWORD], True, marks=pytest.mark.redis_server),
+    ],
+)
+@pytest.mark.ci_cases("clustrio-commands[124]-*")
+def test_check_warns_about_a_node_without_credentials_for_replication(
+    server: str, commands: list[str], is_reported: bool
+) -> None:
+    with unconfigured_nodes(server, 1) as (node,):
+        node.call("ACL", "SETUSER", "admin", "on", ">secret", "~*", "+@all")
+        node.call("AUTH", "admin", "secret")
+        for command in commands:
+            node.call(*shlex.split(command))
+        result = run_admin("check", node.address, "--user", "admin", "--pass", "secret", "--json")
+    found = [each["nodes"] for each in result.document["warnings"] if each["kind"] == "credentials"]
+    assert found == [[node.address]] * is_reported

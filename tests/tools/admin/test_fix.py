@@ -6,6 +6,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from clustrio.slots.address import Address
+from clustrio.tools.admin.connection import ConnectionOptions
+from clustrio.tools.admin.stray_keys import find_stray_keys
+from clustrio.tools.admin.topology import Cluster
 from clustrio.tools.discovery.errors import LocalServerError
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
@@ -19,6 +23,7 @@ from ...support.admin_commands import (
     slot_of,
     write_keys,
 )
+from ...support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
 
@@ -138,6 +143,64 @@ def test_fix_repairs_each_inconsistent_slot_state_without_losing_keys(
     assert_keys_intact(cluster, written)
     again = run_admin("fix", third.address, "--yes", "--json").assert_exit_code().document
     assert again["repairs"] == []
+
+
+@pytest.mark.ci_cases("clustrio-*")
+@pytest.mark.parametrize("permission", ["+@all", "-multi"])
+def test_check_finds_keys_that_an_abandoned_migration_has_left(
+    cluster: LocalCluster, permission: str
+) -> None:
+    owner = cluster.primary_of(KEY)
+    other, third = (node for node in cluster.nodes if node is not owner)
+    write_keys(cluster, 50)
+    owner.call("SET", KEY, "value")
+    leave_key_on_non_owner(owner, other, third)
+    other.call("ACL", "SETUSER", "default", permission)
+    problems = run_admin("check", third.address, "--json").document["problems"]
+    other.call("ACL", "SETUSER", "default", "+@all")
+    shown = run_admin("check", third.address).out
+    run_admin("fix", third.address, "--yes").assert_exit_code()
+    found = [(each["nodes"], each["slots"]) for each in problems if each["kind"] == "stray-keys"]
+    assert found == [([other.address], str(SLOT))]
+    assert "next: repair it with: clustrio cluster fix" in shown
+
+
+@pytest.mark.ci_cases("clustrio-*")
+@pytest.mark.parametrize(
+    "migrate", [open_slot_and_migrate_one_key, finish_migration_on_target_only]
+)
+def test_keys_that_move_during_a_check_are_not_stray(
+    cluster: LocalCluster, migrate: Callable[[Node, Node, Node], None]
+) -> None:
+    owner = cluster.primary_of(KEY)
+    other, third = (node for node in cluster.nodes if node is not owner)
+    owner.call("SET", KEY, "value")
+    with Cluster(Address(third.host, third.port), ConnectionOptions()) as outdated_view:
+        migrate(owner, other, third)
+        problems = find_stray_keys(outdated_view, [])
+    run_admin("fix", third.address, "--yes").assert_exit_code()
+    assert problems == []
+
+
+def test_keys_that_a_source_is_still_deleting_are_not_stray() -> None:
+    with new_cluster("clustrio", node_timeout_ms=LONG_NODE_TIMEOUT_MS) as cluster:
+        source, target = cluster.primary_of(KEY), cluster.node(1)
+        source.call("SET", KEY, "value")
+        source.call("CLIENT", "PAUSE", LONG_NODE_TIMEOUT_MS, "WRITE")  # This delays the deletion.
+        _set_slot_state(target, "IMPORTING", source)
+        _set_slot_state(target, "NODE", target)
+        wait_for(lambda: source.cluster_info()["cluster_slot_migration_active_trim_running"] == "1")
+        with Cluster(Address(source.host, source.port), ConnectionOptions()) as view:
+            assert find_stray_keys(view, []) == []
+
+
+def test_check_only_warns_if_the_user_may_not_count_keys(cluster: LocalCluster) -> None:
+    for node in cluster.nodes:
+        node.call("ACL", "SETUSER", "default", "-cluster|countkeysinslot")
+    result = run_admin("check", cluster.nodes[0].address)
+    for node in cluster.nodes:
+        node.call("ACL", "SETUSER", "default", "+@all")
+    assert "warning: stray-keys" in result.assert_exit_code().out
 
 
 def test_half_moved_slot_stays_open_on_target_if_source_refuses_to_resume(

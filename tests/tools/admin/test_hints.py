@@ -252,7 +252,9 @@ def test_check_hint_ends_the_wait_of_a_restarted_replica(operator: HintRunner) -
         wait = f"{replica.address} has restarted, and waits until {primary.address}, which may"
         wait_for(lambda: wait in operator.run("check", seed.address).out)
         hint = operator.run("check", seed.address).assert_exit_code(1).out.partition("next:")[2]
-        operator.run_line(HINT_COMMAND_PATTERN.findall(hint)[0]).assert_exit_code()
+        command = HINT_COMMAND_PATTERN.findall(hint)[0]
+        assert command.endswith("--force")
+        operator.run_line(command).assert_exit_code()
         assert replica.myself().slots
 
 

@@ -1,8 +1,8 @@
 """Check that a cluster works, and that it would survive the loss of any one machine or zone.
 
 Problems make the command exit with 1. They include unreachable nodes, replicas that aren't in sync,
-open or unassigned slots, users that differ between nodes, and a machine or zone that needlessly has
-half of the primaries.
+open or unassigned slots, keys on the wrong node, users that differ between nodes, and a machine or
+zone that needlessly has half of the primaries.
 
 Weak points that may be deliberate, such as having no replicas or only one machine, are warnings,
 and don't affect the exit code. Both come with a suggested fix.
@@ -14,6 +14,7 @@ from ....slots.planner.shape import AWAITS_RESTORE_WARNING, SET_ASIDE_WARNING
 from ...observe.plans import ClusterPlanReply
 from ..advice import (
     find_crowded_primaries,
+    find_missing_credentials,
     find_open_bus,
     find_unsynced_replicas,
     format_domains,
@@ -29,12 +30,14 @@ from ..diagnosis import (
     maybe_read_cluster_plan,
     read_durable_shards,
 )
+from ..durable import DurableShard
 from ..failures import ReplyError, join_hint_lines
 from ..load_samples import sample_all_nodes
 from ..options import add_address_argument, open_cluster
 from ..probing import find_unserved_slots
 from ..screen import CommandOutput, CommandResult, Json, describe_service, format_count, format_size
 from ..settings import find_differences, read_cluster_wide_config
+from ..stray_keys import find_stray_keys
 from ..survival import Layout, read_layout
 from ..topology import Cluster
 
@@ -45,8 +48,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--search-multiple-owners",
         "--cluster-search-multiple-owners",
         action="store_true",
-        dest="searches",
-        help="also look for keys in slots that their node does not own",
+        help="accepted for compatibility with redis-cli; this search always runs",
     )
 
 
@@ -54,12 +56,13 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with open_cluster(options) as cluster:
         unserved, _ = probed = find_unserved_slots(cluster)
         shards = read_durable_shards(cluster)
-        problems = find_problems(cluster, shards, with_stray_keys=options.searches, probed=probed)
+        stray_keys, warnings = _search_for_stray_keys(cluster, shards)
+        problems = find_problems(cluster, shards, probed=probed) + stray_keys
         jobs = active_migrations(cluster)
         problems += find_unsynced_replicas(cluster)
         layout = read_layout(cluster)
         plan = maybe_read_cluster_plan(cluster.reachable_nodes[0].connection)
-        warnings = [each for each in find_delayed_migrations(cluster) if not each.slots]
+        warnings += [each for each in find_delayed_migrations(cluster) if not each.slots]
         if plan is None or plan.state == "off":
             problems += find_crowded_primaries(cluster, layout)
             warnings += layout_warnings(cluster, layout)
@@ -68,6 +71,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         _add_set_aside_problems(cluster, problems, warnings)
         warnings += settings_warnings(cluster)
         warnings += find_open_bus(cluster)
+        warnings += find_missing_credentials(cluster)
         _add_acl_and_function_problems(cluster, problems, warnings)
     covered = 16_384 - len(cluster.uncovered_slots())
     primaries = cluster.active_primaries
@@ -122,6 +126,19 @@ def _print_survival(layout: Layout, screen: CommandOutput) -> None:
     else:
         kinds = " or ".join(dict.fromkeys(each.kind for each in layout.domains))
         screen.print_result(f"would survive the loss of any one {kinds}")
+
+
+def _search_for_stray_keys(
+    cluster: Cluster, shards: list[DurableShard]
+) -> tuple[list[Problem], list[Problem]]:
+    """Return the problems that the search finds, and a warning if a node refuses it."""
+    try:
+        return find_stray_keys(cluster, shards), []
+    except ReplyError as failure:
+        text = f"keys in other nodes' slots were not counted: {failure.text}"
+        steps = "run the check as a user who may run CLUSTER COUNTKEYSINSLOT"
+        hint = steps if failure.error_code == "NOPERM" else failure.hint
+        return [], [Problem("stray-keys", text, hint=hint)]
 
 
 def _add_planner_problems(
