@@ -62,6 +62,15 @@ def can_drop_packets() -> bool:
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
+def shut_down_file_system(descriptor: int) -> None:
+    """Make the XFS or ext4 file system of an open file lose its unsynced data. Needs Linux."""
+    if sys.platform == "linux":
+        import fcntl
+
+        # XFS_IOC_GOINGDOWN, which is also EXT4_IOC_SHUTDOWN, with the flag NOLOGFLUSH.
+        fcntl.ioctl(descriptor, 0x8004587D, (2).to_bytes(4, sys.byteorder))
+
+
 def short_id(parameter: object) -> str:
     """Return a short ID for a test parameter.
 
