@@ -13,6 +13,8 @@ from ..support.proxies import SERVER_KINDS, running_proxy, start_cluster
 from ..support.raw import RawClient
 from ..support.servers import client_of, start_clustrio, start_redis
 
+pytest.register_assert_rewrite(f"{__package__}.silent_admin", f"{__package__}.silent_clients")
+
 
 @pytest.fixture(scope="module", params=SERVER_KINDS)
 def kind(request: pytest.FixtureRequest) -> str:

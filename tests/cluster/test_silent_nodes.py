@@ -3,6 +3,15 @@
 Unlike a crashed process, a dead machine and a hung process don't close their connections. Each
 feature is a context manager that starts using a primary, and on exit asserts that it has recovered.
 The fault and the failover happen in between.
+
+These tests inject the same two faults elsewhere:
+
+* `test_silent_peers.py`: replication, shutdown, durable shards and standalone servers.
+* `tools/cli/test_cli.py`: `clustrio cli`.
+* `tools/admin/importing/test_silent_primaries.py`: live imports.
+* `tools/sentinel/test_sim.py`: Sentinel.
+* `sim/cluster/test_planner.py`: the replacement of a primary by a spare node.
+* `sim/cluster/test_silent_target.py`: the keys that MIGRATE has locked.
 """
 
 from collections.abc import Callable, Iterator
@@ -16,17 +25,18 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from clustrio import LocalCluster
-from clustrio.node.platforms.sockets import can_drop_packets
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.ports import reserve_port
 
 from ..support.proxies import running_proxy
 from ..support.raw import RawClient, array, bulk
+from ..support.silence import SILENT_FAULTS, needs_dropped_packets, silence_node
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
+from . import silent_admin, silent_clients
+from .silent_clients import KEY
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not can_drop_packets(), reason="needs Linux")]
+pytestmark = [pytest.mark.slow, needs_dropped_packets]
 
-#: A key of the first primary, which is the one that falls silent.
-KEY: Final = "b"
 #: Generous, but too short for anything that waits for a node timeout or for the proxy's timeout.
 CLIENT_TIMEOUT_S: Final = 60
 
@@ -120,18 +130,48 @@ _CLIENTS: Final = (impatient_client, patient_client, blocked_worker, blocked_rea
 FEATURES: Final[dict[str, Feature]] = {
     **{f"forwarded {each.__name__}": partial(forwarded, each) for each in _CLIENTS},
     **{f"proxied {each.__name__}": partial(proxied, each) for each in (*_CLIENTS, subscriber)},
+    "cache with a short timeout": partial(silent_clients.cache_hits, timeout="200ms"),
+    "cache with a long timeout": partial(silent_clients.cache_hits, timeout="20s"),
+    "cache with a write quorum": partial(silent_clients.cache_hits, write_quorum=2),
+    "impatient asyncio cache": silent_clients.impatient_asyncio_cache,
+    "idle cache": silent_clients.idle_cache,
+    "cache that starts later": silent_clients.cache_that_starts_later,
+    "local copies": silent_clients.local_copies,
+    "waiter for a load": silent_clients.waiter_for_a_load,
+    "lock": silent_clients.cache_lock,
+    "write-behind": silent_clients.write_behind,
+    "rate limit": silent_clients.rate_limit,
+    "trio client": silent_clients.trio_client,
+    "HTTP": silent_clients.forwarded_http,
+    "search": silent_clients.search_on_other_node,
+    "data browser": silent_clients.data_browser,
+    "inspection commands": silent_admin.inspection_commands,
+    "changes": silent_admin.changes_to_other_nodes,
+    **{
+        f"{method} reshard loses its {side}": partial(silent_admin.reshard, method, side)
+        for method in ("atomic", "keys")
+        for side in ("source", "target")
+    },
+    "backup": silent_admin.backup,
+    "restore": silent_admin.restore,
 }
 
 
-def new_cluster(replicas: int, node_timeout_ms: int) -> LocalCluster:
-    return LocalCluster(
-        3,
-        replicas,
-        mode="processes",
-        like_redis=False,
-        node_timeout_ms=node_timeout_ms,
-        options={"cluster-forward": "yes"},
-    )
+@contextmanager
+def new_cluster(replicas: int, node_timeout_ms: int) -> Iterator[LocalCluster]:
+    with ExitStack() as stack:
+        http = reserve_port()
+        stack.callback(http.release)
+        cluster = LocalCluster(
+            3,
+            replicas,
+            mode="processes",
+            like_redis=False,
+            node_timeout_ms=node_timeout_ms,
+            options={"cluster-forward": "yes"},
+            extra_options=lambda node: {"http-port": str(http.port)} if node.number == 2 else {},
+        )
+        yield stack.enter_context(cluster)
 
 
 @pytest.mark.ci_cases(
@@ -140,15 +180,15 @@ def new_cluster(replicas: int, node_timeout_ms: int) -> LocalCluster:
     "proxied blocked_worker-hung",
     "proxied subscriber-dead",
 )
-@pytest.mark.parametrize("fault", ["dead", "hung"])
+@pytest.mark.parametrize("fault", SILENT_FAULTS)
 @pytest.mark.parametrize("feature", FEATURES)
 def test_feature_recovers_after_silent_primary_is_replaced(feature: str, fault: str) -> None:
     # A hung process is only replaced after the node timeout.
     node_timeout_ms = LONG_NODE_TIMEOUT_MS if fault == "dead" else 2000
     with new_cluster(1, node_timeout_ms) as cluster, FEATURES[feature](cluster):
         primary = cluster.primary_of(KEY)
-        silence = cluster.isolate(primary, clients=True) if fault == "dead" else primary.pause()
-        cluster.wait_for_failover(silence, CLIENT_TIMEOUT_S)
+        silence_node(cluster, primary, fault)
+        cluster.wait_for_failover(primary, CLIENT_TIMEOUT_S)
 
 
 @pytest.mark.ci_cases("forwarded")

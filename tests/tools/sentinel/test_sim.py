@@ -77,6 +77,24 @@ def test_sentinels_promptly_replace_dead_primary_which_rejoins_as_replica(
     assert world.has_converged()
 
 
+@pytest.mark.slow
+@pytest.mark.nightly
+@pytest.mark.parametrize("fault", ["dead", "hung"])
+@pytest.mark.parametrize("other", ["nothing", "sentinel", "replica"])
+def test_sentinels_replace_silent_primary_although_another_process_is_silent(
+    world: SentinelWorld, other: str, fault: str
+) -> None:
+    second = {"sentinel": world.sentinels[0], "replica": world.servers[1]}.get(other)
+    for node in filter(None, (world.servers[0], second)):
+        if fault == "dead":
+            world.isolate(node)
+        else:
+            world.freeze(node, 100_000)
+    world.run_until(15_000)
+    switches = [event for _, _, event in world.events if event.name == "+switch-master"]
+    assert len(switches) == len(world.sentinels) - (other == "sentinel")
+
+
 def test_sentinels_keep_primary_that_restarts_within_down_after_time(world: SentinelWorld) -> None:
     world.crash(world.servers[0])
     world.run_until(6_800)
