@@ -172,7 +172,7 @@ class SlotMover:
                 self.screen.print_progress(
                     f"  waiting for the migration {job.name}, which is in progress"
                 )
-                self._wait_for_job(source, job.name)
+                self._wait_for_job(source, target, job.name)
         remaining = slots & myself_line(read_cluster_nodes(source.connection)).slots
         if remaining:
             known = {job.name for job in read_migration_jobs(source.connection)}
@@ -196,7 +196,7 @@ class SlotMover:
             ]
             exports = [job for job in started if job.operation != "IMPORT"] or started
             if exports:
-                self._wait_for_job(source, exports[0].name)
+                self._wait_for_job(source, target, exports[0].name)
         self._wait_for_ownership(target, slots)
         self._record_atomic_migration(slots, target, advance)
 
@@ -207,7 +207,7 @@ class SlotMover:
         self.stats.atomic_slot_count += len(slots)
         advance(len(slots), f"to {target.name}")
 
-    def _wait_for_job(self, source: Member, name: str) -> None:
+    def _wait_for_job(self, source: Member, target: Member, name: str) -> None:
         shown_wait, deadline_s = "", time.monotonic() + self.options.job_timeout_s
         while time.monotonic() < deadline_s:
             job = next(
@@ -217,8 +217,8 @@ class SlotMover:
                 return
             if not job.is_active:
                 raise AdminError(
-                    f"the migration of {job.slots.text()} from {source.name} {job.state}: "
-                    f"{job.message or 'no reason given'}",
+                    f"the migration of {job.slots.text()} from {source.name} to {target.name} "
+                    f"{job.state}: {job.message or 'no reason given'}",
                     "the source still serves these slots: try again, or use --method keys",
                 )
             wait = source.connection.info("cluster").get("cluster_migration_wait", shown_wait)
