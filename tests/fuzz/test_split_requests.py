@@ -32,8 +32,8 @@ _LOGIN: Final = [b"AUTH", b"password"]
 
 @pytest.fixture(params=[1, 2], ids=["one thread", "io-threads"])
 def plane(request: pytest.FixtureRequest) -> Iterator[DataPlane]:
-    settings = {"requirepass": "password", "proto_max_bulk_len": _BULK_MAX_BYTES}
-    plane = DataPlane(node_without_effect_recording(**settings).machine)
+    node = node_without_effect_recording(requirepass="password", proto_max_bulk_len=_BULK_MAX_BYTES)
+    plane = DataPlane(node.machine)
     plane.set_io_threads(request.param, min_ready_clients=1)
     yield plane
     plane.close_all()

@@ -154,7 +154,9 @@ def test_bundled_chaos_plans_load_and_have_descriptions() -> None:
 
 @pytest.mark.parametrize(("timeout_ms", "fault_s"), [(1000, 26), (30_000, 52)])
 def test_node_timeout_option_never_shortens_faults(timeout_ms: int, fault_s: int) -> None:
-    plan = _select_plan(make_parser().parse_args(["run", "outages", f"--node-timeout={timeout_ms}"]))
+    plan = _select_plan(
+        make_parser().parse_args(["run", "outages", f"--node-timeout={timeout_ms}"])
+    )
     assert (plan.node_timeout_ms, plan.faults[0].for_s) == (timeout_ms, fault_s)
 
 

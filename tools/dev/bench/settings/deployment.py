@@ -96,7 +96,7 @@ class Deployment:
         self, stack: ExitStack, command: Sequence[str], peer: Peer, directory: Path, cpu: int | None
     ) -> None:
         self._peer, self._cpu = peer, cpu
-        self._tls_context = ssl.create_default_context(cafile=directory / "ca.pem")
+        self._tls_context: ssl.SSLContext = ssl.create_default_context(cafile=directory / "ca.pem")
         self._tls_context.set_ecdh_curve(KEY_EXCHANGE_GROUP)
         options = ["--cluster-enabled", "yes", "--auto-aof-rewrite-percentage", "0"]
         certificates = directory if peer is Peer.TLS_REPLICA else None

@@ -18,7 +18,7 @@ from .checks.all import InvariantChecks
 from .clients import Argument, SimCoroutine
 from .cluster import Cluster, Node
 from .data_loss_guard import DataLossGuard
-from .repairs import REPAIR_COMMAND, has_damaged_aof, repair_aof
+from .repairs import REPAIR_COMMAND, has_corrupt_aof, repair_aof
 from .swarm import ClusterKind, Settings
 from .system.disk import Disk
 from .system.world import FirewallAction, Process
@@ -62,7 +62,7 @@ class FaultInjector:
         #: The nodes that are down, and that the current episode will restart.
         self.nodes_awaiting_restart: list[Node] = []
         self._scheduled_restarts: list[Node] = []
-        #: The nodes that have refused to start with an AOF that a power failure had damaged.
+        #: The nodes that have refused to start with an AOF that a power failure had corrupted.
         self.refused_nodes: set[Node] = set()
         #: The repairs that are overdue, or None unless repairs are being postponed.
         self._postponed_repairs: list[Callable[[], object]] | None = None
@@ -191,7 +191,7 @@ class FaultInjector:
                 ):
                     code = node.process.exit_code
                     is_unreadable = node.disk in self._ledger.unreadable_disks
-                    if code and has_damaged_aof(node) and node.has_logged(REPAIR_COMMAND):
+                    if code and has_corrupt_aof(node) and node.has_logged(REPAIR_COMMAND):
                         self.refused_nodes.add(node)
                         if self.rng.random() < 0.5:  # Otherwise, only the supervisor reacts.
                             repair_aof(node)

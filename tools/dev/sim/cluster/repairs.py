@@ -9,13 +9,13 @@ from .checks.stored_writes import aof_file_contents
 from .cluster import Cluster, Node
 
 REPAIR_COMMAND: Final = "clustrio dump --fix /data/appendonlydir/appendonly.aof.manifest"
-_PATIENCE_S: Final = 30
+_OPERATOR_WAIT_S: Final = 30
 
 
-def has_damaged_aof(node: Node) -> bool:
-    """Return whether a power failure has damaged the last file of the AOF."""
+def has_corrupt_aof(node: Node) -> bool:
+    """Return whether a power failure has corrupted the last file of the AOF."""
     data = next(aof_file_contents(node.disk, is_synced=False), None)
-    return any(data is each for each in node.disk.damaged_files)
+    return any(data is each for each in node.disk.corrupt_files)
 
 
 def repair_aof(node: Node) -> None:
@@ -26,7 +26,7 @@ def repair_aof(node: Node) -> None:
     scan_aof(BytesIO(data), report)
     node.log_action(f"clustrio dump --fix keeps {report.valid_prefix_bytes} of {len(data)} bytes")
     del data[report.valid_prefix_bytes :]
-    node.disk.damaged_files[:] = [each for each in node.disk.damaged_files if each is not data]
+    node.disk.corrupt_files[:] = [each for each in node.disk.corrupt_files if each is not data]
 
 
 def resume_durable_shards(cluster: Cluster, refused_nodes: set[Node]) -> None:
@@ -40,7 +40,7 @@ def resume_durable_shards(cluster: Cluster, refused_nodes: set[Node]) -> None:
         if newest is None or any(node.shard.is_primary for node in members):
             continue
         # The plan can't always tell that no member is electable, but the log gives the same advice.
-        has_waited = all(cluster.now > node.started_at + _PATIENCE_S for node in cluster.nodes)
+        has_waited = all(cluster.now > node.started_at + _OPERATOR_WAIT_S for node in cluster.nodes)
         is_advised = "TAKEOVER" in newest.plan_state_and_reason[1] or (
             has_waited and newest.has_logged("FAILOVER TAKEOVER")
         )

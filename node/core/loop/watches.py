@@ -7,8 +7,8 @@ core can run them without calling Python. `features/watching.py` handles the cha
 from collections.abc import Callable
 from typing import Any
 
-from .loop.frame_support import is_key_live
-from .state import EffectsBase
+from ..state import EffectsBase
+from .frame_support import is_key_live
 
 __all__ = ["WatchStateBase", "WatchTable", "unwatch_keys", "watch_key"]
 
