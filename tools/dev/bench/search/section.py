@@ -2,7 +2,7 @@
 
 import ssl
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import zip_longest
@@ -61,17 +61,41 @@ def _settled_cpu_s(server: ServerProcess) -> float:
 
 def _connect_other_clients(
     server: ServerProcess, node: LocalConnection, row: Row, stack: ExitStack
-) -> None:
+) -> Callable[[], None]:
+    """Connect the other clients, and return a function to call after each batch."""
     count, request = row.others
     is_blocking = "BLOCK" in request or "BLPOP" in request
+    if is_blocking and count == 1:
+        return _start_consumer(server, node, request, stack)
     for number, data in enumerate(_encode(node, request, count)):
         other = stack.enter_context(closing(LocalConnection(server.port)))
-        # A blocked client sends all of its requests in advance, so that it always blocks again.
+        # It isn't known which client wakes, so each sends all of its requests in advance.
         other.socket.sendall(data * (_ROUNDS * row.repetitions + 1 if is_blocking else 1))
         if not is_blocking:
             other.read()
         elif number % 100 == 99 or number == count - 1:
             wait_for_info(node, "INFO clients", f"blocked_clients:{number + 1}")
+    return lambda: None
+
+
+def _start_consumer(
+    server: ServerProcess, node: LocalConnection, request: str, stack: ExitStack
+) -> Callable[[], None]:
+    """Block a client, and return a function that reads its reply and blocks it again."""
+    consumer = stack.enter_context(closing(LocalConnection(server.port)))
+    (data,) = _encode(node, f"PING|{request}", 1)
+
+    def block() -> None:
+        # Both requests arrive together, so the reply to PING means that the client is blocked.
+        consumer.socket.sendall(data)
+        consumer.read()
+
+    def block_again() -> None:
+        consumer.read()
+        block()
+
+    block()
+    return block_again
 
 
 def _rounds(server: ServerProcess, row: Row, tls_port: int | None) -> Iterator[float]:
@@ -87,7 +111,7 @@ def _rounds(server: ServerProcess, row: Row, tls_port: int | None) -> Iterator[f
         _run(node, row, row.setup, 1)
         if row.cluster_state:
             wait_for_info(node, "CLUSTER INFO", f"cluster_state:{row.cluster_state}")
-        _connect_other_clients(server, node, row, stack)
+        after_batch = _connect_other_clients(server, node, row, stack)
         requests, depth = _encode(node, row.requests, row.repetitions), row.pipeline_depth
         batches = [b"".join(requests[at : at + depth]) for at in range(0, len(requests), depth)]
         reply_count = depth * len(row.requests.split("|"))
@@ -98,6 +122,7 @@ def _rounds(server: ServerProcess, row: Row, tls_port: int | None) -> Iterator[f
             before_s = _settled_cpu_s(server)
             for batch in batches:
                 _exchange(node, row, batch, reply_count)
+                after_batch()
             yield (_settled_cpu_s(server) - before_s) / row.repetitions * 1e6
 
 
@@ -194,4 +219,4 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     yield Chart("tools/dev/bench/search/chart.svg", ratio_histogram(ratios))
 
 
-SEARCH: Final = Section("search", "CPU time of every data command", 8, _cases, _publish)
+SEARCH: Final = Section("search", "CPU time of every data command", 11, _cases, _publish)
