@@ -37,7 +37,9 @@ def test_memory_error_is_logged_as_out_of_memory_and_exits(tmp_path: Path) -> No
 @pytest.mark.skipif(
     not IS_COMPILED, reason="the pure-Python core does not ask for memory in advance"
 )
-@pytest.mark.parametrize(("client_count", "size"), [(1, 400_000_000), (200, 1_000_000)])
+@pytest.mark.parametrize(
+    ("client_count", "size"), [(1, 400_000_000), (200, 1_000_000), (600, 60_000)]
+)
 def test_out_of_memory_while_reading_request_is_logged_and_survived(
     client_count: int, size: int
 ) -> None:
@@ -48,8 +50,8 @@ def test_out_of_memory_while_reading_request_is_logged_and_survived(
         for client in clients:
             with suppress(OSError):
                 client.sendall(b"*2\r\n$4\r\nECHO\r\n$%d\r\n" % size)
-                for _ in range(size // 1_000_000):
-                    client.sendall(bytes(1_000_000))
+                for _ in range(size // 20_000):
+                    client.sendall(bytes(20_000))
         wait_for(lambda: "Out of memory while reading a request" in server.log())
         with server.connect() as other:
             other.sendall(b"PING\r\n")
