@@ -4,7 +4,7 @@ server.
 
 import socket
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from typing import Any
 
@@ -353,6 +353,25 @@ def test_forwarding_finds_keys_during_slot_migration(protocol: int) -> None:
         for node in (target, source):
             node.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
         assert client.read() == array(*map(bulk, keys))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("watches_again", [False, True])
+def test_exec_aborts_if_watched_key_changed_on_its_previous_owner(watches_again: bool) -> None:
+    with new_cluster() as cluster, ExitStack() as stack:
+        # These are clients of the previous owner, the new owner, and a third node.
+        clients = [stack.enter_context(client_of(cluster.primary_of(key))) for key in KEYS]
+        for client in clients:
+            assert client.call("WATCH", "b") == OK
+        cluster.primary_of("b").call("SET", "b", 5)
+        cluster.migrate(key_slot(b"b"), cluster.primary_of("c"))
+        increment = [[b"MULTI"], [b"INCR", b"b"], [b"EXEC"]]
+        for client in clients:
+            if watches_again:
+                assert client.call("WATCH", "{b}other") == OK
+            assert client.pipeline(increment)[-1].value is None
+        for value, client in enumerate(clients, 6):
+            assert client.pipeline([[b"WATCH", b"b"], *increment])[-1] == array(integer(value))
 
 
 @pytest.mark.slow
