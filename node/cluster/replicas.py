@@ -1,8 +1,12 @@
 """Matches replication links and addresses with the members of a cluster."""
 
+from typing import Final
+
 from ...gossip.model.state import ClusterView, Node
 from ...slots.address import Address
 from ..replication.primary import ConnectedReplica
+
+_SILENCE_MIN_MS: Final = 2000
 
 
 def is_replication_link_of(peer: ConnectedReplica, node: Node) -> bool:
@@ -38,13 +42,13 @@ def find_member_at(state: ClusterView, host: str, port: int) -> Node | None:
 
 
 def is_silent_and_replaced(state: ClusterView, address: Address) -> bool:
-    """Return whether the member at an address is failing, and its shard has another primary.
+    """Return whether the member at an address is silent, and its shard has another primary.
 
     Only then is it safe to stop waiting for a reply. A hung primary that hasn't been replaced can
     still resume, and execute the request.
     """
     node = find_member_at(state, *address)
-    if node is None or not node.is_failing or node.slot_mask:
+    if node is None or not _is_silent(state, node) or node.slot_mask:
         return False
     primaries = (each for each in state.nodes.values() if each.is_primary)
     return any(
@@ -52,3 +56,14 @@ def is_silent_and_replaced(state: ClusterView, address: Address) -> bool:
         and (node.is_replica or primary.config_epoch > node.config_epoch)
         for primary in primaries
     )
+
+
+def _is_silent(state: ClusterView, node: Node) -> bool:
+    """Return whether a node is failing, or ignores a ping while another answers a much later one.
+
+    A durable shard replaces a dead primary long before it's flagged as failing.
+    """
+    if node.is_failing or node.ping_sent_at is None:
+        return node.is_failing
+    later_ms = node.ping_sent_at + _SILENCE_MIN_MS
+    return any(each.replied_to_us_at >= later_ms for each in state.other_members())

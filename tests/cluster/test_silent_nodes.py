@@ -191,6 +191,19 @@ def test_feature_recovers_after_silent_primary_is_replaced(feature: str, fault: 
         cluster.wait_for_failover(primary, CLIENT_TIMEOUT_S)
 
 
+def test_forwarding_gives_up_on_replaced_durable_primary_before_the_node_timeout() -> None:
+    """Unlike other nodes, a dead member of a durable shard isn't flagged as failing early."""
+    options = {"cluster-forward": "yes", "cluster-durable": "yes", "appendonly": "yes"}
+    with LocalCluster(
+        3, 1, like_redis=False, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options
+    ) as cluster:
+        cluster.wait_for_fast_failover_ready(CLIENT_TIMEOUT_S)
+        with forwarded(blocked_worker, cluster):
+            primary = cluster.primary_of(KEY)
+            silence_node(cluster, primary, "dead")
+            cluster.wait_for_failover(primary, CLIENT_TIMEOUT_S)
+
+
 @pytest.mark.ci_cases("forwarded")
 @pytest.mark.parametrize("path", ["forwarded", "proxied"])
 def test_silent_primary_without_successor_only_delays_blocked_workers(path: str) -> None:
