@@ -25,7 +25,7 @@ Until the timeout has also elapsed, the only effect of a fast PFAIL or FAIL
 
 * It's cleared by the first reply, doesn't stop other shards (`availability`), and isn't persisted
   (`storage`).
-* Only a replica that was keeping up with its primary stands for election (`election`).
+* Only a replica that was keeping up with its primary stands for election (`eligibility`).
 * It doesn't justify abandoning a replica's data (`succession`).
 
 A firewall may also reject connections in both directions. If A is cut off this way, B and C elect

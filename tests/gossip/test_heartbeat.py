@@ -7,8 +7,12 @@ import pytest
 
 from clustrio.gossip.actions.packets import gossip_section
 from clustrio.gossip.failure_detection import host_checks
-from clustrio.gossip.failure_detection.failure import on_pong
-from clustrio.gossip.heartbeat import MEMBER_CHECKS_PER_PING_INTERVAL, on_tick, ping_interval_ms
+from clustrio.gossip.failure_detection.recovery import on_pong
+from clustrio.gossip.heartbeats.sending import (
+    MEMBER_CHECKS_PER_PING_INTERVAL,
+    on_tick,
+    ping_interval_ms,
+)
 from clustrio.gossip.membership.links import connect_if_due
 from clustrio.gossip.model.commands import AddSlots, MeetNode, Replicate
 from clustrio.gossip.model.config import TICK_MS

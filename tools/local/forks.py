@@ -12,9 +12,8 @@ from ...node.platforms import launching
 FORK_SERVER_MODULE: Final = "clustrio.tools.local.forks"
 #: The I/O code that a node would otherwise import when it enables cluster mode.
 _CLUSTER_MODULES: Final = (
-    "clustrio.node.runtime.cluster.bus",
+    "clustrio.node.runtime.cluster.startup",
     "clustrio.node.runtime.migration.slot_transfer",
-    "clustrio.node.runtime.system.position_file",
     "clustrio.tools.observe.reports",
 )
 #: The fork server of the current process.

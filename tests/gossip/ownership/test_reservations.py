@@ -241,7 +241,7 @@ def test_only_the_epochs_module_assigns_a_nodes_own_config_epoch() -> None:
         ("gossip/actions/epochs.py", "state.myself"),
         # These record the epoch of another node.
         ("gossip/ownership/claims.py", "node"),
-        ("gossip/heartbeat.py", "node"),
+        ("gossip/heartbeats/roles_and_slots.py", "node"),
         ("gossip/planner/planner_transport.py", "node"),
         ("gossip/ownership/slot_ownership.py", "owner"),
     }

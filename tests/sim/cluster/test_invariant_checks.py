@@ -6,7 +6,7 @@ from typing import cast
 import pytest
 from attrs import evolve
 
-from clustrio.gossip.elections import election
+from clustrio.gossip.elections import eligibility
 from clustrio.gossip.model.reasons import NoElectionReason
 from clustrio.node.protocol_events import HandoverAbandoned, ReplicaSkipped
 from clustrio.node.runtime.cluster import bus
@@ -427,7 +427,7 @@ def test_shard_with_a_majority_and_a_copy_may_only_stay_down_for_a_documented_re
         assert replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
         availability.require_service()
         return
-    monkeypatch.setattr(election, "_no_election_reason", lambda *_: NoElectionReason.BEHIND)
+    monkeypatch.setattr(eligibility, "_no_election_reason", lambda *_: NoElectionReason.BEHIND)
     with pytest.raises(NotConverged, match=r"haven't served \{b\} for 4\.5 s"):
         availability.require_service()
 

@@ -23,6 +23,7 @@ _PATHS_BY_LAYER: Final = (
     ("gossip/ownership",),
     ("gossip/serving",),
     ("gossip/durable", "gossip/planner"),
+    ("gossip/heartbeats",),
     ("gossip",),
     ("node/callbacks", "node/errors", "node/protocol_events", "node/version", "node/values"),
     ("node/config", "node/resp"),

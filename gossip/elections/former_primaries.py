@@ -1,0 +1,71 @@
+"""Let a primary that has crashed return to its place if its successor fails right away.
+
+Suppose A crashes, A1 replaces it within a second, and then A1 fails too. A restarts and becomes a
+replica of A1, but can't connect to it, so `eligibility` would make it wait for A1. Redis wouldn't
+have replaced A so soon, and A would be serving again. To avoid that outage, A may be elected if:
+
+1. A had crashed. A shutdown counts as a handover, after which A1's writes must not be rolled back.
+2. A1 runs Clustrio, so that it saves the rolled-back writes in a set-aside file when it returns.
+3. A1 is still silent. Its FAIL flag doesn't prove that, because the flag outlasts a node's return.
+4. All working nodes run Clustrio, because other voters don't check the next rule.
+5. The voters confirm that A1 was still *new* when it failed. After the node timeout, Redis would
+   have promoted A1 too, and electing A would roll back writes that Redis keeps.
+"""
+
+from typing import Final
+
+from ..actions import succession
+from ..actions.packets import send_ping
+from ..failure_detection import failure
+from ..model.nodes_conf import NEW_PRIMARIES_VAR
+from ..model.state import ClusterState, Node
+from ..model.turn import GossipTurn
+
+#: A primary is new for the node timeout, and at least this long.
+_NEW_PRIMARY_MIN_MS: Final = 5_000
+
+
+def may_stand(turn: GossipTurn, successor: Node) -> bool:
+    """Return whether this node is a former primary that meets rules 1 to 4."""
+    state = turn.state
+    return (
+        state.elections.was_replaced
+        and succession.has_ever_reported_history(state, successor)
+        and failure.is_silent(turn, successor)
+        and all(node.supports_data_history or node.is_failing for node in state.other_members())
+    )
+
+
+def record_new_primary(turn: GossipTurn, primary: Node, former: Node) -> None:
+    """Remember in nodes.conf that a primary is new, if it has replaced a failing one (rule 5)."""
+    if former.is_failing:
+        _save_new_primaries(turn, new_primary_ids(turn.state) | {primary.node_id})
+
+
+def expire_new_primaries(turn: GossipTurn) -> None:
+    """Stop regarding a primary as new once it has shown a sign of life after the time limit."""
+    duration_ms = max(turn.config.node_timeout_ms, _NEW_PRIMARY_MIN_MS)
+    for node_id in new_primary_ids(turn.state):
+        node = turn.state.slot_owners.get(node_id)
+        if node is not None:
+            ends_at = (node.promotion_seen_at or node.created_at) + duration_ms
+            if node.is_failing or not turn.is_due(ends_at):
+                continue
+            if node is not turn.state.myself and (node.data_received_at or 0) < ends_at:
+                if node.ping_sent_at is None:
+                    send_ping(turn, node)
+                turn.wake_at(turn.now)  # It may have hung while it was new.
+                continue
+        _save_new_primaries(turn, new_primary_ids(turn.state) - {node_id})
+
+
+def new_primary_ids(state: ClusterState) -> set[str]:
+    """Return the IDs of the primaries that a former primary may still replace."""
+    return set(state.extra_vars.get(NEW_PRIMARIES_VAR, "").split(",")) - {""}
+
+
+def _save_new_primaries(turn: GossipTurn, node_ids: set[str]) -> None:
+    turn.state.extra_vars[NEW_PRIMARIES_VAR] = ",".join(sorted(node_ids))
+    if not node_ids:
+        del turn.state.extra_vars[NEW_PRIMARIES_VAR]
+    turn.schedule_save()
