@@ -31,9 +31,9 @@ def retry_or_abandon(turn: GossipTurn, election: Election) -> None:
     retry_ms = DELAY_PER_SHARD_MS if _is_epoch_taken(turn, election) else 2 * delay_step_ms(turn)
     may_retry = election.early_retries < MAX_EARLY_RETRIES and waited_ms >= retry_ms
     if may_retry and _is_overtaken(turn, election):
-        _retry_in_turn(turn, election, ElectionEndReason.OVERTAKEN)
+        _retry_by_rank(turn, election, ElectionEndReason.OVERTAKEN)
     elif may_retry and election.has_rival:
-        _retry_in_turn(turn, election, ElectionEndReason.SPLIT)
+        _retry_by_rank(turn, election, ElectionEndReason.SPLIT)
     elif may_retry and _is_request_outdated(turn, election):
         _retry_after(turn, election, 0)
     elif waited_ms > 2 * election_node_timeout_ms(turn):
@@ -41,7 +41,7 @@ def retry_or_abandon(turn: GossipTurn, election: Election) -> None:
         end_election(turn, ElectionEndReason.NO_VOTES)
 
 
-def _retry_in_turn(turn: GossipTurn, election: Election, reason: ElectionEndReason) -> None:
+def _retry_by_rank(turn: GossipTurn, election: Election, reason: ElectionEndReason) -> None:
     """Retry in order of rank. Rivals notice a conflict together, and would otherwise repeat it."""
     turn.emit(events.ElectionEnded(reason))
     delay_ms = rank_delay_ms(turn, election.rank, election.failed_primary_rank)
