@@ -183,6 +183,8 @@ VIOLATION_CASES = {
         "cdef inline int add(int a) except -1:\n" + "    add(a)\n" * 70,
         "add has 71 lines, 70 at most",
     ),
+    "check_relative_imports": ("node/a/b/c/d/e.py", "from ..... import a\n", "with 5 dots"),
+    "check_relative_imports, unshipped": ("tools/dev/a.py", "from ..local import a\n", "2 dots"),
     "check_root_modules": ("a.py", "", "move it into a package"),
 }
 

@@ -15,9 +15,10 @@ from typing import Final
 
 import attrs
 
-from ... import __version__
-from ..capacity.model import Costs
-from ..local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from clustrio import __version__
+from clustrio.tools.capacity.model import Costs
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+
 from . import REPOSITORY_ROOT
 from .bench.measure import reserve_server_cpu
 from .bench.production.dataset import VALUE_BYTES, key_of

@@ -13,9 +13,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from ...common.wire import CallError
-from ...local.errors import LocalServerError
-from ...local.server_process import StartError
+from clustrio.tools.common.wire import CallError
+from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.server_process import StartError
+
 from .. import REPOSITORY_ROOT
 from .catalog import SECTIONS
 from .report import print_progress, render_table

@@ -17,9 +17,10 @@ from redis.backoff import ConstantBackoff
 from redis.exceptions import RedisClusterException, RedisError
 from redis.retry import Retry
 
-from ...common.wire import Argument, Reply
-from ...local.cluster import LocalCluster
-from ...local.errors import LocalServerError
+from clustrio.tools.common.wire import Argument, Reply
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.errors import LocalServerError
+
 from ..workloads.backup import fill_cluster
 from ..workloads.checked import CheckedWorkload, NewKeyPerWriteModel
 from ..workloads.network_namespace import drop_packets, packets_of, run_in_namespace

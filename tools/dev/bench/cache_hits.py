@@ -12,8 +12,9 @@ from typing import Any, Final
 
 import anyio
 
-from ...cache.cache import Cache
-from ...local.server_process import ServerProcess
+from clustrio.tools.cache.cache import Cache
+from clustrio.tools.local.server_process import ServerProcess
+
 from .embedded import run_python
 from .results import Sample, SectionResults
 from .section import Case, Publication, Section, Setup, Table

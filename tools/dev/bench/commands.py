@@ -7,7 +7,8 @@ from typing import Final
 
 from attrs import evolve
 
-from ...local.server_process import ServerProcess
+from clustrio.tools.local.server_process import ServerProcess
+
 from .charts import ratio_chart
 from .comparison import chart_bar, comparison_rows, format_cost, ratio_to_best
 from .features import FEATURE_BENCHMARKS, FeatureBenchmark

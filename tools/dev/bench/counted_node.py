@@ -12,22 +12,23 @@ from typing import Final
 
 import trio
 
-from ....gossip.core import GossipCore
-from ....gossip.model.inputs import ConfigChanged
-from ....gossip.model.nodes_conf import decode_nodes_conf
-from ....gossip.serving.availability import skip_startup_delay
-from ....node.config import Config
-from ....node.core import CommandStats
-from ....node.replication.replica import FullResync, LinkState
-from ....node.runtime.cluster.bus import Bus
-from ....node.runtime.replication.primary_stream import StreamApplier
-from ....node.runtime.server import Server
-from ....node.runtime.system.garbage import tune_garbage_collector
-from ....node.runtime.system.log import RedisLog
-from ....node.runtime.system.nodes_file import NodesFile
-from ....node.runtime.system.tls import TlsSocket
-from ....slots.hashing import SLOT_COUNT
-from ...local.shape import HOST
+from clustrio.gossip.core import GossipCore
+from clustrio.gossip.model.inputs import ConfigChanged
+from clustrio.gossip.model.nodes_conf import decode_nodes_conf
+from clustrio.gossip.serving.availability import skip_startup_delay
+from clustrio.node.config import Config
+from clustrio.node.core import CommandStats
+from clustrio.node.replication.replica import FullResync, LinkState
+from clustrio.node.runtime.cluster.bus import Bus
+from clustrio.node.runtime.replication.primary_stream import StreamApplier
+from clustrio.node.runtime.server import Server
+from clustrio.node.runtime.system.garbage import tune_garbage_collector
+from clustrio.node.runtime.system.log import RedisLog
+from clustrio.node.runtime.system.nodes_file import NodesFile
+from clustrio.node.runtime.system.tls import TlsSocket
+from clustrio.slots.hashing import SLOT_COUNT
+from clustrio.tools.local.shape import HOST
+
 from .settings.scenarios import AWAY_SLOT, IMPORTING_SLOT
 
 #: Serve all pending input, or write the counts to a new file.

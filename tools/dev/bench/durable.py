@@ -16,12 +16,13 @@ from typing import Final
 
 from attrs import frozen
 
-from ....node.platforms import children
-from ...common.wire import CallError, connect, encode
-from ...local.cluster import LocalCluster
-from ...local.internal_options import NO_RELAY_OPTIONS
-from ...local.node import Node
-from ...local.shape import HOST
+from clustrio.node.platforms import children
+from clustrio.tools.common.wire import CallError, connect, encode
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import HOST
+
 from ..workloads.outages import DURABLE_OPTIONS
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS
 from .harness import DURABLE, ClusterServer, cluster_servers

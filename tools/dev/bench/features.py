@@ -9,8 +9,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from ...common.wire import LocalConnection, encode
-from ...local.server_process import ServerProcess, StartError
+from clustrio.tools.common.wire import LocalConnection, encode
+from clustrio.tools.local.server_process import ServerProcess, StartError
+
 from .measure import BenchmarkStats, create_data, request_count, run_workload_without_setup
 from .workloads import VALUE_BYTES, Workload
 

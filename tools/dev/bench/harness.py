@@ -4,9 +4,10 @@ import subprocess
 import sys
 from typing import Final
 
-from ...local.cluster import LocalCluster
-from ...local.errors import LocalServerError
-from ...local.node import Node
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.node import Node
+
 from ..workloads.network_namespace import drop_packets, packets_of
 from .section import Setup
 from .servers import CLUSTRIO, REDIS, VALKEY

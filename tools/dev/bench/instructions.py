@@ -21,10 +21,11 @@ from random import Random
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from ....node.core import IS_COMPILED
-from ...common.wire import encode
-from ...local.server_process import StartError
-from ...local.shape import HOST
+from clustrio.node.core import IS_COMPILED
+from clustrio.tools.common.wire import encode
+from clustrio.tools.local.server_process import StartError
+from clustrio.tools.local.shape import HOST
+
 from ..workloads.light_load import write_certificates
 from .counted_node import ACCEPT_PRIMARY, ACCEPT_TLS, DUMP_COUNTS, PEER_ID, SERVE
 from .features import INSTRUCTION_COUNT_BATCHES

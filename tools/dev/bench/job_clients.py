@@ -12,7 +12,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, Final
 
-from ...local.shape import HOST
+from clustrio.tools.local.shape import HOST
 
 #: Runs the given number of tasks, and returns when all of them have finished.
 TaskRunner = Callable[[int], object]

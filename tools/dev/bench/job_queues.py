@@ -10,7 +10,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from ...local.server_process import ServerProcess, StartError
+from clustrio.tools.local.server_process import ServerProcess, StartError
+
 from .. import REPOSITORY_ROOT
 from .comparison import comparison_rows
 from .measure import (

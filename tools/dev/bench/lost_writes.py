@@ -16,12 +16,13 @@ from typing import Final
 
 from attrs import frozen
 
-from ...chaos.allowed_loss import FAST_FAILOVER_LEASE_MS, Failure, allowed_loss
-from ...common.wire import CallError, LocalConnection
-from ...local.cluster import LocalCluster
-from ...local.internal_options import InternalOptions
-from ...local.links import LinkDelay
-from ...local.node import Node
+from clustrio.tools.chaos.allowed_loss import FAST_FAILOVER_LEASE_MS, Failure, allowed_loss
+from clustrio.tools.common.wire import CallError, LocalConnection
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.internal_options import InternalOptions
+from clustrio.tools.local.links import LinkDelay
+from clustrio.tools.local.node import Node
+
 from ..workloads.outages import DURABLE_OPTIONS, SETTLE_S, fixed_node_timeout, key_served_by
 from .harness import DURABLE, ClusterServer, cluster_servers
 from .results import Sample, SectionResults

@@ -14,9 +14,10 @@ from pathlib import Path
 from time import sleep
 from typing import Final, Protocol, TypeVar
 
-from ....node.platforms import children
-from ...common.wire import LocalConnection
-from ...local.server_process import ServerProcess, StartError
+from clustrio.node.platforms import children
+from clustrio.tools.common.wire import LocalConnection
+from clustrio.tools.local.server_process import ServerProcess, StartError
+
 from .results import Sample
 from .workloads import KEY_COUNT, Workload
 

@@ -10,8 +10,9 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from ...common.wire import encode
-from ...local.server_process import ServerProcess, StartError
+from clustrio.tools.common.wire import encode
+from clustrio.tools.local.server_process import ServerProcess, StartError
+
 from .charts import ChartSection
 from .comparison import chart_bar, comparison_rows
 from .measure import QUICK_SCALE, BenchmarkStats, sample_alternately

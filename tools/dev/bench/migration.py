@@ -18,13 +18,14 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from ....node.resp.encoder import pack_many_strings
-from ....slots.hashing import hash_tag_for_slot
-from ...local.bootstrap import wait_for_agreement
-from ...local.cluster import LocalCluster
-from ...local.errors import LocalServerError
-from ...local.internal_options import NO_RELAY_OPTIONS
-from ...local.node import Node
+from clustrio.node.resp.encoder import pack_many_strings
+from clustrio.slots.hashing import hash_tag_for_slot
+from clustrio.tools.local.bootstrap import wait_for_agreement
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.node import Node
+
 from ..workloads.checked import CheckedWorkload, PerThreadStringsModel
 from ..workloads.clients import NonRetryingClient
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS

@@ -8,7 +8,8 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from ....node.core import IS_COMPILED
+from clustrio.node.core import IS_COMPILED
+
 from .. import REPOSITORY_ROOT
 from .report import format_number, print_progress, render_table
 from .results import Conditions, Sample, SectionResults

@@ -10,9 +10,10 @@ from typing import Final
 
 from attrs import frozen
 
-from ....node.platforms import children
-from ...local.cluster import LocalCluster
-from ...local.node import Node
+from clustrio.node.platforms import children
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.node import Node
+
 from ..workloads.outages import SETTLE_S, fixed_node_timeout, key_served_by, wait_for_write
 from ..workloads.production import production_cluster
 from .harness import CRASH, HUNG_PROCESS, inject_fault, run_cluster_command

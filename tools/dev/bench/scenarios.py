@@ -11,9 +11,10 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from ...common.wire import LocalConnection
-from ...local.server_process import ServerProcess, StartError
-from ...local.shape import HOST
+from clustrio.tools.common.wire import LocalConnection
+from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.local.shape import HOST
+
 from .measure import (
     CACHE_OPTIONS,
     BenchmarkStats,

@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from ....node.version import __version__
-from ...local.server_process import CLUSTRIO_SERVER_COMMAND, REDIS_SERVER_COMMAND
+from clustrio.node.version import __version__
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, REDIS_SERVER_COMMAND
+
 from .measure import installed_server_commands
 
 CLUSTRIO: Final = "clustrio"

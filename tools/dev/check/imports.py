@@ -113,6 +113,9 @@ _TEST_SUPPORT_PACKAGE: Final = "clustrio.tests.support"
 _BENCHMARKS_PACKAGE: Final = "clustrio.tools.dev.bench"
 _ALLOWED_ROOT_FILES: Final = frozenset({"__init__.py", "__main__.py", "setup.py"})
 _BUILT_IN_EXTENSIONS_DIRECTORY: Final = "node/modules/"
+_DOTS_MAX: Final = 4
+#: These use absolute imports for the rest of the project.
+_UNSHIPPED_DIRECTORIES: Final = ("tests/", "tools/dev/")
 
 
 def layer_of(parts: Sequence[str]) -> int | None:
@@ -260,6 +263,18 @@ def check_imports_between_tests(source: SourceFile) -> Iterator[Violation]:
             yield Violation(source.path, line, f"imports {name}: move it to tools/dev/workloads/")
         elif name.startswith("clustrio.tests.sim.cluster.test_"):
             yield Violation(source.path, line, f"imports {name}: move it to steps.py")
+
+
+def check_relative_imports(source: SourceFile) -> Iterator[Violation]:
+    """Report relative imports that have too many dots, or that lead out of unshipped code."""
+    dots_max = _DOTS_MAX
+    for directory in _UNSHIPPED_DIRECTORIES:
+        if source.path.startswith(directory):
+            dots_max = min(dots_max, 1 + source.path.removeprefix(directory).count("/"))
+    for node in walk(source.tree):
+        if isinstance(node, ast.ImportFrom) and node.level > dots_max:
+            problem = f"a relative import with {node.level} dots: import from `clustrio` instead"
+            yield Violation(source.path, node.lineno, problem)
 
 
 def check_root_modules(source: SourceFile) -> Iterator[Violation]:

@@ -11,8 +11,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from ....extension import Error
-from ....node.modules.json.paths import parse_path_argument
+from clustrio.extension import Error
+from clustrio.node.modules.json.paths import parse_path_argument
+
 from .exclusions import read_exclusions
 
 _EXCLUSIONS_PATH: Final = Path(__file__).with_name("left_out_json_path.toml")

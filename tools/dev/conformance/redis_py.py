@@ -17,7 +17,8 @@ from typing import Final
 
 import pytest
 
-from ...common.archives import extract_tar
+from clustrio.tools.common.archives import extract_tar
+
 from .exclusions import Exclusions, read_exclusions
 from .serving import PRIMARY_COUNT, TIMEOUT_S, running_server
 

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from ...local.cluster import PROCESSES_MODE, LocalCluster
-from ...local.internal_options import NO_RELAY_OPTIONS
-from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 PRIMARY_COUNT: Final = 3
 #: A busy machine may take long to answer.

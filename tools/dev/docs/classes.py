@@ -5,7 +5,8 @@ from collections.abc import Iterator
 from pkgutil import resolve_name
 from typing import Final
 
-from .... import _MODULE_BY_EXPORT, extension
+from clustrio import _MODULE_BY_EXPORT, extension
+
 from ..interface import Status, status_of
 from ..interface.python import CLASSES_WITH_PRIVATE_INIT, RETURNED_CLASSES
 

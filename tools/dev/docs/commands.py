@@ -4,9 +4,10 @@ import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from ....node.commands import load_families
-from ....node.dispatch.registry import CommandSpec, declared_commands
-from ...cli.command_syntax import full_command_name, usage_line
+from clustrio.node.commands import load_families
+from clustrio.node.dispatch.registry import CommandSpec, declared_commands
+from clustrio.tools.cli.command_syntax import full_command_name, usage_line
+
 from ..interface import Status, status_of
 from .markdown import escape
 

@@ -22,13 +22,13 @@ from typing import Final
 
 from attrs import frozen
 
-from ....node.client.replies import ReplyReader, TypedReply
-from ...cli.command_syntax import find_command, full_command_name
-from ...cli.replies import format_pretty, format_raw, quote_bytes, reply_text
-from ...local.cluster import LocalCluster
-from ...local.internal_options import NO_RELAY_OPTIONS
-from ...local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
-from ...local.shape import HOST
+from clustrio.node.client.replies import ReplyReader, TypedReply
+from clustrio.tools.cli.command_syntax import find_command, full_command_name
+from clustrio.tools.cli.replies import format_pretty, format_raw, quote_bytes, reply_text
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from clustrio.tools.local.shape import HOST
 
 _EXAMPLES_PATH: Final = Path(__file__).with_name("examples.txt")
 _STEP_PATTERN: Final = re.compile(r"(?:@(?P<client>\w+) )?(?:(?P<mark>[!&]) )?(?P<command>.+)")

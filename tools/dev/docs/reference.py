@@ -2,9 +2,10 @@
 
 from itertools import groupby
 
-from ....node.config.declarations import AllDirectives
-from ....node.config.directive import AnyDirective, Trait
-from ...completion import all_parsers
+from clustrio.node.config.declarations import AllDirectives
+from clustrio.node.config.directive import AnyDirective, Trait
+from clustrio.tools.completion import all_parsers
+
 from .markdown import escape
 
 

@@ -8,9 +8,10 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
-from ....node.commands import load_families
-from ....node.dispatch.registry import Command, build_commands
-from ....node.dispatch.unsupported import UNSUPPORTED_COMMANDS
+from clustrio.node.commands import load_families
+from clustrio.node.dispatch.registry import Command, build_commands
+from clustrio.node.dispatch.unsupported import UNSUPPORTED_COMMANDS
+
 from .. import REPOSITORY_ROOT
 from . import replace_between_markers, write_or_check
 

@@ -8,8 +8,9 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import Final
 
-from ....node.config.declarations import AllDirectives
-from ....node.config.directive import AnyDirective, Trait
+from clustrio.node.config.declarations import AllDirectives
+from clustrio.node.config.directive import AnyDirective, Trait
+
 from .. import REPOSITORY_ROOT
 from . import write_or_check
 

@@ -5,7 +5,8 @@ from collections.abc import Callable
 from textwrap import fill
 from typing import Final
 
-from ....slots.checksums import crc16, crc64
+from clustrio.slots.checksums import crc16, crc64
+
 from .. import REPOSITORY_ROOT
 from . import write_or_check
 

@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from importlib import import_module
 from pkgutil import iter_modules
 
-from ....node import modules
-from ....node.commands import load_families
-from ....node.data.module_types import defined_types
-from ....node.extensions.declaring import COMMAND_TABLE_FILE, LOADED_EXTENSION_COMMANDS
+from clustrio.node import modules
+from clustrio.node.commands import load_families
+from clustrio.node.data.module_types import defined_types
+from clustrio.node.extensions.declaring import COMMAND_TABLE_FILE, LOADED_EXTENSION_COMMANDS
+
 from .. import REPOSITORY_ROOT
 from . import write_or_check
 

@@ -3,7 +3,8 @@
 import sys
 from typing import Final
 
-from ...local.fault_kinds import FAULT_KINDS, INTERFACES
+from clustrio.tools.local.fault_kinds import FAULT_KINDS, INTERFACES
+
 from .. import REPOSITORY_ROOT
 from . import replace_between_markers, write_or_check
 

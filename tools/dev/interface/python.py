@@ -9,7 +9,8 @@ from pkgutil import resolve_name
 from types import SimpleNamespace
 from typing import Any, Final
 
-from .... import _MODULE_BY_EXPORT, extension
+from clustrio import _MODULE_BY_EXPORT, extension
+
 from . import Entry, Status, status_of
 
 #: The classes of the objects that exported names return. Users don't import or instantiate them.
@@ -139,7 +140,7 @@ def pytest_entries() -> Iterator[Entry]:
     import pytest
     from _pytest.fixtures import getfixturemarker
 
-    from ...pytest_cluster import plugin
+    from clustrio.tools.pytest_cluster import plugin
 
     parser = pytest.Parser(_ispytest=True)
     config: Any = SimpleNamespace(pluginmanager=pytest.PytestPluginManager())

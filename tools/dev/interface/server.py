@@ -7,19 +7,20 @@ from typing import Any, Final, get_args
 
 import attrs
 
-from ....gossip.protocol import limits, signing
-from ....node.commands import load_families
-from ....node.config.declarations import AllDirectives
-from ....node.dispatch.registry import declared_commands
-from ....node.formats import aof_reader
-from ....node.formats.rdb import metadata, opcodes, writer
-from ....node.http import metrics
-from ....node.persistence import aof_positions, stored_history
-from ...admin.backup_storage import MANIFEST_FILE_NAME
-from ...cache.functions.policy import Stats, metrics_text
-from ...cache.storage import entries as cached_values
-from ...chaos import history, plan
-from ...cli.command_syntax import full_command_name, usage_line
+from clustrio.gossip.protocol import limits, signing
+from clustrio.node.commands import load_families
+from clustrio.node.config.declarations import AllDirectives
+from clustrio.node.dispatch.registry import declared_commands
+from clustrio.node.formats import aof_reader
+from clustrio.node.formats.rdb import metadata, opcodes, writer
+from clustrio.node.http import metrics
+from clustrio.node.persistence import aof_positions, stored_history
+from clustrio.tools.admin.backup_storage import MANIFEST_FILE_NAME
+from clustrio.tools.cache.functions.policy import Stats, metrics_text
+from clustrio.tools.cache.storage import entries as cached_values
+from clustrio.tools.chaos import history, plan
+from clustrio.tools.cli.command_syntax import full_command_name, usage_line
+
 from . import Entry, status_of
 
 #: Maps a sample of each INFO field that has parts to the metrics for those parts.

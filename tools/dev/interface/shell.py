@@ -11,12 +11,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
 
-from ... import chaos
-from ...completion import all_parsers
-from ...discovery.state_files import RunningCluster
-from ...dump import cli as dump
-from ...up import cli as up
-from ...up.status import ClusterStatus, NodeStatus
+from clustrio.tools import chaos
+from clustrio.tools.completion import all_parsers
+from clustrio.tools.discovery.state_files import RunningCluster
+from clustrio.tools.dump import cli as dump
+from clustrio.tools.up import cli as up
+from clustrio.tools.up.status import ClusterStatus, NodeStatus
+
 from .. import REPOSITORY_ROOT
 from . import Entry, Status, status_of
 

@@ -17,7 +17,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from ....node.version import __version__
+from clustrio.node.version import __version__
+
 from .. import REPOSITORY_ROOT
 from ..locks.check_wheels import PYTHON_VERSIONS
 from .building import install_python

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from ...__main__ import CLONE_SUBCOMMANDS
-from ...common.argument_parsing import HelpFormatter
-from ...completion import all_parsers
+from clustrio.tools.__main__ import CLONE_SUBCOMMANDS
+from clustrio.tools.common.argument_parsing import HelpFormatter
+from clustrio.tools.completion import all_parsers
 
 #: Relative to the source tree. pyproject.toml installs the file if it exists.
 MAN_PAGE_PATH: Final = "tools/deploy/clustrio.1"

@@ -15,7 +15,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from ...common.archives import extract_tar
+from clustrio.tools.common.archives import extract_tar
+
 from .. import REPOSITORY_ROOT
 from ..locks.check_wheels import PYTHON_VERSIONS, REQUIRED_WITHOUT_WHEEL
 from .building import install_python, run_command

@@ -16,7 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from ...common.archives import extract_tar
+from clustrio.tools.common.archives import extract_tar
+
 from .. import REPOSITORY_ROOT
 from . import windows
 from .building import ZIG_COMMAND, bdist_wheel, run_command

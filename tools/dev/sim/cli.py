@@ -15,7 +15,8 @@ from collections.abc import Mapping, Sequence
 from types import ModuleType
 from typing import Final
 
-from ...common.argument_parsing import Parser
+from clustrio.tools.common.argument_parsing import Parser
+
 from .cluster import cli as cluster
 from .durable import cli as durable
 from .gossip import cli as gossip

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from ....slots.hashing import key_slot
-from ...local.cluster import LocalCluster
+from clustrio.slots.hashing import key_slot
+from clustrio.tools.local.cluster import LocalCluster
 
 #: Keys of the first and the last of several shards, outside the slots that move.
 FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY = "b", "a"

@@ -15,7 +15,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Final
 
-from ....node.__main__ import main
+from clustrio.node.__main__ import main
 
 COMMAND: Final = (sys.executable, "-m", "clustrio.tools.dev.workloads.call_counter")
 REPORT_FILE: Final = "calls.json"

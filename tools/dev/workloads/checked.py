@@ -15,9 +15,10 @@ from itertools import count
 from random import Random
 from typing import Final, Protocol, Self
 
-from ....slots.hashing import key_slot
-from ...common.wire import Reply
-from ...local.views import wait_while_pending
+from clustrio.slots.hashing import key_slot
+from clustrio.tools.common.wire import Reply
+from clustrio.tools.local.views import wait_while_pending
+
 from .clients import Client, RequestFailedError
 
 _TIMEOUT_S: Final = 120.0

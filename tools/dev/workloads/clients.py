@@ -7,16 +7,16 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
-from ....node.client.channel import Command
-from ....node.client.cluster_request import ClusterRequest, Done, Send
-from ....node.client.topology import Topology
-from ....slots.address import Address
-from ....slots.hashing import key_slot
-from ...admin.connection import Connection, ConnectionOptions, close_all
-from ...admin.failures import AdminError
-from ...common.wire import Argument, Reply, RespConnection, connect
-from ...local.node import Node
-from ...local.shape import HOST
+from clustrio.node.client.channel import Command
+from clustrio.node.client.cluster_request import ClusterRequest, Done, Send
+from clustrio.node.client.topology import Topology
+from clustrio.slots.address import Address
+from clustrio.slots.hashing import key_slot
+from clustrio.tools.admin.connection import Connection, ConnectionOptions, close_all
+from clustrio.tools.admin.failures import AdminError
+from clustrio.tools.common.wire import Argument, Reply, RespConnection, connect
+from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import HOST
 
 _TIMEOUT_S: Final = 60.0
 _RETRY_DELAY_S: Final = 0.02

@@ -11,11 +11,11 @@ from typing import Final
 import trustme
 from attrs import frozen
 
-from ....slots.hashing import SLOT_COUNT, key_slot
-from ...common.wire import LocalConnection, RespConnection, connect
-from ...local.ports import reserve_port
-from ...local.server_process import ServerProcess, StartError
-from ...local.shape import HOST
+from clustrio.slots.hashing import SLOT_COUNT, key_slot
+from clustrio.tools.common.wire import LocalConnection, RespConnection, connect
+from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.local.shape import HOST
 
 _TIMEOUT_S: Final = 120.0
 _KEY_COUNT: Final = 6000

@@ -15,8 +15,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
-from ....node.platforms import children
-from ...local.errors import LocalServerError
+from clustrio.node.platforms import children
+from clustrio.tools.local.errors import LocalServerError
 
 T = TypeVar("T")
 

@@ -4,10 +4,11 @@ import time
 from collections.abc import Mapping
 from typing import Final
 
-from ....slots.hashing import hash_tag_for_slot
-from ...common.wire import CallError
-from ...local.errors import LocalServerError
-from ...local.node import Node
+from clustrio.slots.hashing import hash_tag_for_slot
+from clustrio.tools.common.wire import CallError
+from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.node import Node
+
 from .production import DEFAULT_NODE_TIMEOUT_MS
 
 DURABLE_OPTIONS: Final[Mapping[str, str]] = {"appendonly": "yes", "cluster-durable": "yes"}

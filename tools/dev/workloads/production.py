@@ -3,9 +3,9 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from ...local.cluster import LocalCluster
-from ...local.internal_options import InternalOptions
-from ...local.node import Node
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.internal_options import InternalOptions
+from clustrio.tools.local.node import Node
 
 #: The default `cluster-node-timeout` of Redis, Valkey and Clustrio.
 DEFAULT_NODE_TIMEOUT_MS: Final = 15_000

@@ -7,7 +7,8 @@ from redis.cluster import PRIMARY, RedisCluster
 from redis.cluster import ClusterNode as Address
 from redis.exceptions import RedisClusterException, RedisError
 
-from ...common.wire import Argument, Reply
+from clustrio.tools.common.wire import Argument, Reply
+
 from .checked import CheckedWorkload, PerThreadStringsModel
 from .clients import RequestFailedError
 

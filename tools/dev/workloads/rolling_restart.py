@@ -10,13 +10,14 @@ from typing import Final
 
 from attrs import define, field
 
-from ....slots.address import Address
-from ...admin.connection import ConnectionOptions
-from ...local.cluster import LocalCluster
-from ...local.node import Node
-from ...local.ports import reserve_port
-from ...local.shape import HOST
-from ...local.views import wait_while_pending
+from clustrio.slots.address import Address
+from clustrio.tools.admin.connection import ConnectionOptions
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.node import Node
+from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.local.shape import HOST
+from clustrio.tools.local.views import wait_while_pending
+
 from .checked import CheckedWorkload, NewKeyPerWriteModel
 from .clients import RetryingClient
 from .production import DEFAULT_NODE_TIMEOUT_MS, production_cluster

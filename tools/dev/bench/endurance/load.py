@@ -17,12 +17,17 @@ from typing import Final
 import trio
 from attrs import evolve, frozen
 
-from .....node.runtime.clients.link import Link
-from .....node.runtime.system.tls import TlsContexts
-from .....slots.address import Address
-from ....chaos.allowed_loss import Failure, allowed_loss
-from ....chaos.client import NotExecutedError, OutcomeReportingClient, UnknownOutcomeError
-from ....common.wire import Argument, Reply
+from clustrio.node.runtime.clients.link import Link
+from clustrio.node.runtime.system.tls import TlsContexts
+from clustrio.slots.address import Address
+from clustrio.tools.chaos.allowed_loss import Failure, allowed_loss
+from clustrio.tools.chaos.client import (
+    NotExecutedError,
+    OutcomeReportingClient,
+    UnknownOutcomeError,
+)
+from clustrio.tools.common.wire import Argument, Reply
+
 from ..production.cluster import APP_LOGIN
 from ..production.dataset import compressible_text
 from ..report import print_progress

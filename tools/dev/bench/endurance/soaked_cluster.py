@@ -13,23 +13,24 @@ from typing import Final
 
 from attrs import evolve
 
-from .....node.client.slot_migrations import parse_migration_jobs
-from .....node.platforms import children
-from .....slots.address import Address
-from .....slots.slotset import SlotSet
-from ....chaos.allowed_loss import FAST_FAILOVER_LEASE_MS, Failure
-from ....chaos.checkers.loss_windows import isolated_write_limit_ms
-from ....common.wire import CallError
-from ....discovery.directories import LOG_FILE
-from ....local.errors import LocalServerError
-from ....local.node import Node
-from ....local.server_process import CLUSTRIO_SERVER_COMMAND
-from ....local.views import (
+from clustrio.node.client.slot_migrations import parse_migration_jobs
+from clustrio.node.platforms import children
+from clustrio.slots.address import Address
+from clustrio.slots.slotset import SlotSet
+from clustrio.tools.chaos.allowed_loss import FAST_FAILOVER_LEASE_MS, Failure
+from clustrio.tools.chaos.checkers.loss_windows import isolated_write_limit_ms
+from clustrio.tools.common.wire import CallError
+from clustrio.tools.discovery.directories import LOG_FILE
+from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.node import Node
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
+from clustrio.tools.local.views import (
     failover_pending_reason,
     startup_pending_reason,
     take_snapshot,
     wait_while_pending,
 )
+
 from ..production.cluster import ADMIN_LOGIN, RoutedCluster, client_tls_context, replication_offset
 from ..production.dataset import fill, read_command, run_for_keys, version_in
 from ..production.generator import GeneratorProcess, Traffic

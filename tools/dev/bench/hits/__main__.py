@@ -10,8 +10,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from ....common.wire import CallError
-from ....local.server_process import StartError
+from clustrio.tools.common.wire import CallError
+from clustrio.tools.local.server_process import StartError
+
 from ...workloads.traces import read_trace
 from ..limit.cases import COMPARED_SERVERS
 from ..report import print_progress, render_table

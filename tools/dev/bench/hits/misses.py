@@ -5,7 +5,8 @@ from functools import lru_cache, partial
 from itertools import product
 from typing import Final
 
-from ....observe.miss_ratio import parse_curve
+from clustrio.tools.observe.miss_ratio import parse_curve
+
 from ...workloads.traces import SYNTHETIC_TRACES, Trace, miss_ratio_lower_bounds, synthetic_trace
 from ..charts import ratio_chart
 from ..results import Sample, SectionResults

@@ -14,9 +14,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
-from .....node.client.nodes import parse_info_fields
-from ....common.wire import CallError, LocalConnection, encode
-from ....local.server_process import ServerProcess
+from clustrio.node.client.nodes import parse_info_fields
+from clustrio.tools.common.wire import CallError, LocalConnection, encode
+from clustrio.tools.local.server_process import ServerProcess
+
 from ...workloads.traces import KEY_BYTES, Trace
 
 #: The clock moves in this many steps.

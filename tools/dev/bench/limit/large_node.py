@@ -8,9 +8,10 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from ....local.bootstrap import wait_for_agreement
-from ....local.cluster import LocalCluster
-from ....local.errors import LocalServerError
+from clustrio.tools.local.bootstrap import wait_for_agreement
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.errors import LocalServerError
+
 from ...workloads.memory.loads import LoadWriter, string_load
 from ...workloads.memory.trial import anonymous_memory_bytes, sampling_memory
 from ...workloads.outages import SETTLE_S, fixed_node_timeout, key_served_by, wait_for_write

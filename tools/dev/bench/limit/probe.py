@@ -7,7 +7,8 @@ from contextlib import closing
 from multiprocessing.connection import Connection
 from typing import Final
 
-from ....common.wire import LocalConnection
+from clustrio.tools.common.wire import LocalConnection
+
 from ...workloads.memory.loads import TIMEOUT_S
 
 _PROBE_INTERVAL_S: Final = 0.001

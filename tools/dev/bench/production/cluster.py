@@ -12,17 +12,18 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from .....node.platforms import children
-from ....common.wire import LocalConnection, RespConnection, connect
-from ....discovery.directories import LOG_FILE
-from ....local.engine import LaunchSpec
-from ....local.errors import NodeStartError, NotSupportedError
-from ....local.faults import Fault
-from ....local.node import Node
-from ....local.ports import Ports
-from ....local.processes import ProcessEngine
-from ....local.shape import plan_added_node, slot_ranges
-from ....local.views import wait_while_pending
+from clustrio.node.platforms import children
+from clustrio.tools.common.wire import LocalConnection, RespConnection, connect
+from clustrio.tools.discovery.directories import LOG_FILE
+from clustrio.tools.local.engine import LaunchSpec
+from clustrio.tools.local.errors import NodeStartError, NotSupportedError
+from clustrio.tools.local.faults import Fault
+from clustrio.tools.local.node import Node
+from clustrio.tools.local.ports import Ports
+from clustrio.tools.local.processes import ProcessEngine
+from clustrio.tools.local.shape import plan_added_node, slot_ranges
+from clustrio.tools.local.views import wait_while_pending
+
 from ...workloads.light_load import write_certificates
 from ...workloads.network_namespace import (
     drop_packets,

@@ -10,10 +10,10 @@ from itertools import islice
 from random import Random
 from typing import Final
 
-from .....node.client.channel import Command
-from .....slots.hashing import key_slot
-from ....common.wire import Argument, Reply
-from ....local.node import Node
+from clustrio.node.client.channel import Command
+from clustrio.slots.hashing import key_slot
+from clustrio.tools.common.wire import Argument, Reply
+from clustrio.tools.local.node import Node
 
 VALUE_BYTES: Final = 1024
 #: One key in this many is a hash.

@@ -23,10 +23,11 @@ from typing import Final
 import hiredis
 from attrs import define, frozen
 
-from .....node.client.cluster_request import parse_redirect
-from .....node.client.topology import parse_cluster_slots
-from .....slots.hashing import SLOT_COUNT, key_slot
-from ....common.wire import Reply, encode
+from clustrio.node.client.cluster_request import parse_redirect
+from clustrio.node.client.topology import parse_cluster_slots
+from clustrio.slots.hashing import SLOT_COUNT, key_slot
+from clustrio.tools.common.wire import Reply, encode
+
 from ..report import print_progress
 from .cluster import APP_LOGIN, PORT, client_tls_context
 from .dataset import key_of, read_command, version_in, write_command

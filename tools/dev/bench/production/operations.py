@@ -6,11 +6,12 @@ from typing import Final
 
 from attrs import frozen
 
-from .....slots.slotset import SlotSet
-from ....common.wire import CallError
-from ....local.errors import LocalServerError
-from ....local.node import Node
-from ....local.views import failover_pending_reason, wait_while_pending
+from clustrio.slots.slotset import SlotSet
+from clustrio.tools.common.wire import CallError
+from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.node import Node
+from clustrio.tools.local.views import failover_pending_reason, wait_while_pending
+
 from ..report import print_progress
 from ..servers import CLUSTRIO, REDIS
 from .cluster import RoutedCluster, replication_offset

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 
 from attrs import Factory, define, frozen
 
-from .....slots.slotset import SlotSet
-from ....chaos.allowed_loss import Failure, allowed_loss
+from clustrio.slots.slotset import SlotSet
+from clustrio.tools.chaos.allowed_loss import Failure, allowed_loss
 
 #: A request isn't retried after this time, which is also the latency of every failed request.
 REQUEST_TIMEOUT_S: Final = 5.0

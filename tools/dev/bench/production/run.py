@@ -14,7 +14,8 @@ from typing import Final, TypeVar
 
 from attrs import frozen
 
-from .....slots.hashing import key_slot
+from clustrio.slots.hashing import key_slot
+
 from ..results import Sample
 from .cluster import RoutedCluster, delete_data
 from .dataset import VALUE_BYTES, fill, key_of, read_command, run_for_keys, version_in

@@ -10,9 +10,9 @@ from typing import Final
 
 from attrs import evolve, frozen
 
-from .....node.commands import load_families
-from .....node.dispatch.argument_syntax import Argument, ArgumentType, parse_arguments
-from .....node.dispatch.registry import CommandSpec, Flag, declared_commands, walk_specs
+from clustrio.node.commands import load_families
+from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType, parse_arguments
+from clustrio.node.dispatch.registry import CommandSpec, Flag, declared_commands, walk_specs
 
 #: These stand for the number of a request, and for the server's own DUMP of the template.
 NUMBER, PAYLOAD = "NNNN", "PAYLOAD"

@@ -11,11 +11,12 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from typing import Final, cast
 
-from .....node.platforms import children, sockets
-from .....slots.hashing import SLOT_COUNT
-from ....common.wire import CallError, LocalConnection, encode
-from ....local.server_process import ServerProcess
-from ....local.shape import HOST
+from clustrio.node.platforms import children, sockets
+from clustrio.slots.hashing import SLOT_COUNT
+from clustrio.tools.common.wire import CallError, LocalConnection, encode
+from clustrio.tools.local.server_process import ServerProcess
+from clustrio.tools.local.shape import HOST
+
 from ...workloads.light_load import write_certificates
 from ..charts import ratio_histogram
 from ..measure import pin_to_cpu, pinned_servers

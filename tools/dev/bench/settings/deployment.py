@@ -10,12 +10,13 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from .....node.platforms import children
-from .....slots.hashing import SLOT_COUNT
-from ....common.wire import LocalConnection, RespConnection
-from ....local.ports import reserve_port
-from ....local.server_process import ServerProcess, StartError
-from ....local.shape import HOST
+from clustrio.node.platforms import children
+from clustrio.slots.hashing import SLOT_COUNT
+from clustrio.tools.common.wire import LocalConnection, RespConnection
+from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.local.shape import HOST
+
 from ..features import expect_reply
 from ..measure import BenchmarkStats, pin_to_cpu
 from .scenarios import (

@@ -6,8 +6,8 @@ from typing import Final
 
 from attrs import field, frozen
 
-from .....slots.hashing import key_slot
-from ....common.wire import encode
+from clustrio.slots.hashing import key_slot
+from clustrio.tools.common.wire import encode
 
 
 class Peer(Enum):

@@ -8,9 +8,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from .....node.platforms import children
-from ....common.wire import LocalConnection
-from ....local.server_process import ServerProcess, StartError
+from clustrio.node.platforms import children
+from clustrio.tools.common.wire import LocalConnection
+from clustrio.tools.local.server_process import ServerProcess, StartError
+
 from ...workloads import light_load
 from ...workloads.light_load import LightLoad, write_certificates
 from ..comparison import format_cost, ratio_to_best

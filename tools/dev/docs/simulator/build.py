@@ -17,9 +17,10 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from .....node.platforms import shell
-from ....common.archives import extract_tar
-from ....local.errors import LocalServerError
+from clustrio.node.platforms import shell
+from clustrio.tools.common.archives import extract_tar
+from clustrio.tools.local.errors import LocalServerError
+
 from .session import Replay
 
 #: Pinned to the tested version. Newer releases ship a different version of Python.

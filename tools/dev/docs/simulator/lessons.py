@@ -13,12 +13,13 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from .....node.data.clock import Clock
-from .....node.data.eviction_policies import EvictionPolicy
-from .....node.data.keyspace import Keyspace
-from .....slots.hashing import SLOT_COUNT, key_slot
-from .....slots.plan_moves import Primary, pick_slots_proportionally
-from .....slots.slotset import SlotSet
+from clustrio.node.data.clock import Clock
+from clustrio.node.data.eviction_policies import EvictionPolicy
+from clustrio.node.data.keyspace import Keyspace
+from clustrio.slots.hashing import SLOT_COUNT, key_slot
+from clustrio.slots.plan_moves import Primary, pick_slots_proportionally
+from clustrio.slots.slotset import SlotSet
+
 from ...sim.gossip.data import DataChange
 from ...sim.gossip.process import Process
 from .lost_writes_scenario import LostWritesScenario

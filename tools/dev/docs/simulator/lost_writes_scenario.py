@@ -7,8 +7,9 @@ by the same run, except that each write is acknowledged as soon as it is execute
 
 from attrs import evolve
 
-from .....gossip.durable.turn import BecamePrimary
-from .....gossip.durable.turn import Event as Decision
+from clustrio.gossip.durable.turn import BecamePrimary
+from clustrio.gossip.durable.turn import Event as Decision
+
 from ...sim.durable.log import Write
 from ...sim.durable.node import ClientReply, Node
 from ...sim.durable.swarm import Options, options_from_seed

@@ -10,13 +10,14 @@ from typing import Final
 
 from attrs import evolve
 
-from .....gossip.model import commands
-from .....gossip.model.outputs import Outputs
-from .....slots.hashing import SLOT_COUNT
-from .....slots.slotset import SlotSet
-from ....observe.event_log import Event, EventLog
-from ....observe.known_node import NewNode
-from ....observe.reports import REPORTED_EVENT_TYPES, make_report
+from clustrio.gossip.model import commands
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.slots.hashing import SLOT_COUNT
+from clustrio.slots.slotset import SlotSet
+from clustrio.tools.observe.event_log import Event, EventLog
+from clustrio.tools.observe.known_node import NewNode
+from clustrio.tools.observe.reports import REPORTED_EVENT_TYPES, make_report
+
 from ...sim.gossip.process import Process
 from ...sim.gossip.swarm import RunOptions, options_from_seed
 from ...sim.gossip.world import World

@@ -15,7 +15,8 @@ from typing import Any, Final
 
 from attrs import evolve
 
-from .....node.platforms import UnsupportedError, forking, shell
+from clustrio.node.platforms import UnsupportedError, forking, shell
+
 from ..common.bug_injection import Bug, inject_bugs
 from ..common.parallel import SimulationJob, add_shared_options, parse_seed, run_jobs
 from ..common.verdict import Verdict

@@ -9,7 +9,8 @@ from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 import hiredis
 
-from .....slots.hashing import key_slot
+from clustrio.slots.hashing import key_slot
+
 from .system.files import READABLE, WRITABLE, Pollable
 from .system.tcp import Socket
 from .system.world import Process

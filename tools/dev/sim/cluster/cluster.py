@@ -9,20 +9,21 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from .....gossip.model.state import ClusterState
-from .....node.cluster.cluster import Cluster as ClusterPart
-from .....node.config import Config
-from .....node.data.digest import data_digest
-from .....node.durable.shard import Shard
-from .....node.http.health import collect_readiness_state
-from .....node.machine import Machine
-from .....node.protocol_events import PersistenceStep, ProtocolEvent
-from .....node.replication.readiness import not_ready_reason
-from .....node.replication.shutdown import Shutdown
-from .....node.runtime.clients.listeners import CannotListenError
-from .....node.runtime.server import Server
-from .....node.runtime.system.config_files import DiskFiles
-from .....slots.hashing import SLOT_COUNT, key_slot
+from clustrio.gossip.model.state import ClusterState
+from clustrio.node.cluster.cluster import Cluster as ClusterPart
+from clustrio.node.config import Config
+from clustrio.node.data.digest import data_digest
+from clustrio.node.durable.shard import Shard
+from clustrio.node.http.health import collect_readiness_state
+from clustrio.node.machine import Machine
+from clustrio.node.protocol_events import PersistenceStep, ProtocolEvent
+from clustrio.node.replication.readiness import not_ready_reason
+from clustrio.node.replication.shutdown import Shutdown
+from clustrio.node.runtime.clients.listeners import CannotListenError
+from clustrio.node.runtime.server import Server
+from clustrio.node.runtime.system.config_files import DiskFiles
+from clustrio.slots.hashing import SLOT_COUNT, key_slot
+
 from .checks.skipped_work import check_skipped_work
 from .clients import PORT, Argument, Client, SimCoroutine, Task
 from .configuration import DEFAULT_DIRECTIVES, DNS_NAME, MergedLog

@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from .....node.runtime.system.log import RedisLog
+from clustrio.node.runtime.system.log import RedisLog
+
 from .system.world import CurrentProcess, Host
 
 DNS_NAME: Final = "cache.internal"

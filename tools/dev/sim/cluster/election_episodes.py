@@ -7,9 +7,10 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
-from .....gossip.durable.messages import VoteRequest
-from .....gossip.model import events
-from .....node.protocol_events import ProtocolEvent, ShardMessageSent
+from clustrio.gossip.durable.messages import VoteRequest
+from clustrio.gossip.model import events
+from clustrio.node.protocol_events import ProtocolEvent, ShardMessageSent
+
 from ..common.verdict import NotConverged, Violation
 from .checks.stored_writes import UNTRACKED_KEY_MARKER
 from .cluster import Cluster, Node

@@ -10,8 +10,9 @@ from functools import partial
 from random import Random
 from typing import Final, TypeVar
 
-from .....node.cluster.replicas import is_replication_link_of
-from .....node.protocol_events import PersistenceStep
+from clustrio.node.cluster.replicas import is_replication_link_of
+from clustrio.node.protocol_events import PersistenceStep
+
 from ..common.verdict import NotConverged, Violation
 from .checks.all import InvariantChecks
 from .checks.stored_writes import TRACKED_TAGS

@@ -12,7 +12,8 @@ from functools import partial
 from random import Random
 from typing import Any, Final, TypeVar
 
-from .....node.protocol_events import MigrationStepped, ProtocolEvent
+from clustrio.node.protocol_events import MigrationStepped, ProtocolEvent
+
 from .checks import stored_writes
 from .checks.all import InvariantChecks
 from .clients import Argument, SimCoroutine

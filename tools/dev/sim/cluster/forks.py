@@ -9,7 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from random import Random
 from typing import Final, NamedTuple
 
-from .....node.protocol_events import SyncStep
+from clustrio.node.protocol_events import SyncStep
+
 from .cluster import Cluster, Node
 from .episodes import FaultEpisodeRunner
 from .operators import OperatorStep

@@ -15,17 +15,18 @@ from importlib import import_module
 from random import Random
 from typing import TypeVar
 
-from .....node import runtime
-from .....node.cluster_mode import preload_cluster_code
-from .....node.config import Config
-from .....node.core import IS_COMPILED
-from .....node.data.clock import Clock
-from .....node.machine import Machine
-from .....node.platforms import forking
-from .....node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
-from .....node.runtime.system.config_files import DiskFiles
-from .....node.runtime.system.log import RedisLog
-from .....node.runtime.system.process_info import SystemProcess
+from clustrio.node import runtime
+from clustrio.node.cluster_mode import preload_cluster_code
+from clustrio.node.config import Config
+from clustrio.node.core import IS_COMPILED
+from clustrio.node.data.clock import Clock
+from clustrio.node.machine import Machine
+from clustrio.node.platforms import forking
+from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR
+from clustrio.node.runtime.system.config_files import DiskFiles
+from clustrio.node.runtime.system.log import RedisLog
+from clustrio.node.runtime.system.process_info import SystemProcess
+
 from .platforms import clocks
 from .platforms.switch import public_callable_names, real_platform_modules, switch_to_simulation
 from .system.trio_process import patch_trio

@@ -7,14 +7,15 @@ The changes last until the process exits, so only use this inside
 from random import Random
 from typing import Any, Final
 
-from .....gossip.membership.members import forget_node
-from .....node.cluster import trimming
-from .....node.core import Codec
-from .....node.core.store.dictionaries import train
-from .....node.data.keyspace import Keyspace
-from .....node.migration.atomic import exports, large_values
-from .....node.runtime.migration import slot_copy
-from .....node.runtime.replication import primary_stream
+from clustrio.gossip.membership.members import forget_node
+from clustrio.node.cluster import trimming
+from clustrio.node.core import Codec
+from clustrio.node.core.store.dictionaries import train
+from clustrio.node.data.keyspace import Keyspace
+from clustrio.node.migration.atomic import exports, large_values
+from clustrio.node.runtime.migration import slot_copy
+from clustrio.node.runtime.replication import primary_stream
+
 from .checks.stored_writes import token_for_write
 from .clients import SimCoroutine
 from .cluster import Cluster

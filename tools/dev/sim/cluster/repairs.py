@@ -4,7 +4,8 @@ from io import BytesIO
 from pathlib import Path
 from typing import Final
 
-from ....dump.aof import AofReport, scan_aof
+from clustrio.tools.dump.aof import AofReport, scan_aof
+
 from .checks.stored_writes import aof_file_contents
 from .cluster import Cluster, Node
 

@@ -11,9 +11,10 @@ from typing import Final, NoReturn
 
 from attrs import Factory, define
 
-from .....node.platforms.forking import call_in_child  # The real one, even after the switch.
-from .....node.protocol_events import SyncStep
-from .....node.runtime.clients.containment import FailedAssertionError
+from clustrio.node.platforms.forking import call_in_child  # The real one, even after the switch.
+from clustrio.node.protocol_events import SyncStep
+from clustrio.node.runtime.clients.containment import FailedAssertionError
+
 from ..common.verdict import NotConverged, SimulationOutcome, Verdict, Violation
 from . import limits
 from .checks import stored_writes

@@ -6,7 +6,8 @@ would serve worse than the current primary.
 
 from random import Random
 
-from .....gossip.elections.failback import QUIET_MS
+from clustrio.gossip.elections.failback import QUIET_MS
+
 from ..common.verdict import Violation
 from .checks.ledger import WriteLedger
 from .checks.stored_writes import UNTRACKED_KEY_MARKER

@@ -15,8 +15,9 @@ from typing import Any, Final
 
 from attrs import Factory, define, field
 
-from .....gossip.model import inputs
-from .....gossip.model.outputs import CheckHost
+from clustrio.gossip.model import inputs
+from clustrio.gossip.model.outputs import CheckHost
+
 from .queue import EventQueue
 
 RETRANSMIT_DELAY_MS: Final = 200

@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from attrs import define
 
-from .....gossip.model.invariants import BrokenInvariant
+from clustrio.gossip.model.invariants import BrokenInvariant
 
 
 class Verdict(enum.IntEnum):

@@ -5,7 +5,7 @@ from typing import Final
 
 from attrs import evolve
 
-from .....gossip.durable import (
+from clustrio.gossip.durable import (
     core,
     encoding,
     follower,
@@ -16,11 +16,12 @@ from .....gossip.durable import (
     voting,
     witness,
 )
-from .....gossip.durable.messages import HeartbeatReply, VoteRequest
-from .....gossip.durable.records import LogPosition, ShardConfig
-from .....gossip.durable.state import FollowerProgress, MemberState, Role
-from .....gossip.durable.turn import MemberTurn
-from .....gossip.protocol.messages import NodeId
+from clustrio.gossip.durable.messages import HeartbeatReply, VoteRequest
+from clustrio.gossip.durable.records import LogPosition, ShardConfig
+from clustrio.gossip.durable.state import FollowerProgress, MemberState, Role
+from clustrio.gossip.durable.turn import MemberTurn
+from clustrio.gossip.protocol.messages import NodeId
+
 from ..common.bug_injection import (
     Bug,
     PatchFunction,

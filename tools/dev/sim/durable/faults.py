@@ -6,7 +6,13 @@ Each fault ends after a random time, or when `World.heal` is called.
 import random
 from collections.abc import Callable
 
-from .....gossip.durable.membership_changes import AddMember, RemoveMember, SetWitness, ShardChange
+from clustrio.gossip.durable.membership_changes import (
+    AddMember,
+    RemoveMember,
+    SetWitness,
+    ShardChange,
+)
+
 from .moves import migrate_slots
 from .node import Node
 from .shutdown import stop_gracefully

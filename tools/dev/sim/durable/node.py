@@ -10,19 +10,20 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from attrs import frozen
 
-from .....gossip.durable import messages
-from .....gossip.durable.core import Member
-from .....gossip.durable.encoding import (
+from clustrio.gossip.durable import messages
+from clustrio.gossip.durable.core import Member
+from clustrio.gossip.durable.encoding import (
     encode_hard_state,
     encode_witness_state,
     parse_hard_state,
     parse_witness_state,
 )
-from .....gossip.durable.state import HardState, Role
-from .....gossip.durable.turn import Event, Outputs, SteppedDown
-from .....gossip.durable.witness import WitnessState, handle_as_witness
-from .....gossip.model import inputs
-from .....gossip.model.inputs import LinkId
+from clustrio.gossip.durable.state import HardState, Role
+from clustrio.gossip.durable.turn import Event, Outputs, SteppedDown
+from clustrio.gossip.durable.witness import WitnessState, handle_as_witness
+from clustrio.gossip.model import inputs
+from clustrio.gossip.model.inputs import LinkId
+
 from ..common.clock import Clocks
 from ..common.network import Network, Peer
 from ..common.queue import EventQueue

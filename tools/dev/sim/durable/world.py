@@ -4,13 +4,14 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from .....gossip.durable.encoding import encode_hard_state
-from .....gossip.durable.records import ConfigVersion, ShardConfig, Witness
-from .....gossip.durable.state import HardState
-from .....gossip.durable.turn import BecamePrimary, Event
-from .....gossip.model import inputs
-from .....gossip.model.events import AssertionFailed
-from .....gossip.model.invariants import BrokenInvariant
+from clustrio.gossip.durable.encoding import encode_hard_state
+from clustrio.gossip.durable.records import ConfigVersion, ShardConfig, Witness
+from clustrio.gossip.durable.state import HardState
+from clustrio.gossip.durable.turn import BecamePrimary, Event
+from clustrio.gossip.model import inputs
+from clustrio.gossip.model.events import AssertionFailed
+from clustrio.gossip.model.invariants import BrokenInvariant
+
 from ..common.clock import Clocks
 from ..common.network import Network
 from ..common.queue import EventQueue

@@ -7,8 +7,8 @@ durable version or a later one, never a mixture.
 
 from attrs import Factory, define
 
-from .....gossip.model.nodes_conf import StoredCluster
-from .....slots.randomness import RandomGenerator
+from clustrio.gossip.model.nodes_conf import StoredCluster
+from clustrio.slots.randomness import RandomGenerator
 
 
 @define(eq=False)

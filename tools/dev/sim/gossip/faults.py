@@ -12,7 +12,8 @@ from typing import Final
 
 from attrs import define
 
-from .....gossip.model.inputs import WallClockChanged
+from clustrio.gossip.model.inputs import WallClockChanged
+
 from .data import Dataset
 from .operators import Operators
 from .process import Process

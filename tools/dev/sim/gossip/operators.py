@@ -7,7 +7,8 @@ operator may abandon it midway, like a tool that gets killed.
 from collections.abc import Callable
 from typing import Final
 
-from .....gossip.model import commands
+from clustrio.gossip.model import commands
+
 from .clients import WRITTEN_SLOTS_PER_PRIMARY
 from .data import DataChange
 from .process import Process

@@ -9,14 +9,14 @@ from typing import Protocol
 
 from attrs import define, evolve
 
-from .....gossip.actions.packets import send_ping
-from .....gossip.core import GossipCore
-from .....gossip.model.commands import CommandResult, Request
-from .....gossip.model.config import TICK_MS, Config
-from .....gossip.model.failover_state import Phase
-from .....gossip.model.inputs import Input
-from .....gossip.model.liveness import NodeBitIndex
-from .....gossip.model.outputs import (
+from clustrio.gossip.actions.packets import send_ping
+from clustrio.gossip.core import GossipCore
+from clustrio.gossip.model.commands import CommandResult, Request
+from clustrio.gossip.model.config import TICK_MS, Config
+from clustrio.gossip.model.failover_state import Phase
+from clustrio.gossip.model.inputs import Input
+from clustrio.gossip.model.liveness import NodeBitIndex
+from clustrio.gossip.model.outputs import (
     BecomePrimary,
     BecomeReplica,
     CheckHost,
@@ -29,9 +29,10 @@ from .....gossip.model.outputs import (
     PhaseChanged,
     UnpauseWrites,
 )
-from .....gossip.model.state import Node
-from .....gossip.protocol.messages import NodeId, Ping, slot_ranges
-from .....slots.history import NO_TIP, BranchTip
+from clustrio.gossip.model.state import Node
+from clustrio.gossip.protocol.messages import NodeId, Ping, slot_ranges
+from clustrio.slots.history import NO_TIP, BranchTip
+
 from ..common.clock import Clocks
 from ..common.network import Network, Peer
 from ..common.queue import EventQueue

@@ -8,11 +8,12 @@ from typing import Final
 
 from attrs import Factory, define
 
-from .....gossip.model import events
-from ....common.timeline.canvas import Bar, Canvas, node_css_class
-from ....common.timeline.faults import Fault, draw_faults
-from ....common.timeline.nodes import LEGEND, STATE_STYLES
-from ....common.timeline.page import render_legend, render_page, render_table
+from clustrio.gossip.model import events
+from clustrio.tools.common.timeline.canvas import Bar, Canvas, node_css_class
+from clustrio.tools.common.timeline.faults import Fault, draw_faults
+from clustrio.tools.common.timeline.nodes import LEGEND, STATE_STYLES
+from clustrio.tools.common.timeline.page import render_legend, render_page, render_table
+
 from .faults import InjectedFault
 from .run import Run
 from .world import World

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import fields
 
-from .....gossip.model.events import Event
-from .....gossip.protocol.messages import format_slots
+from clustrio.gossip.model.events import Event
+from clustrio.gossip.protocol.messages import format_slots
 
 if TYPE_CHECKING:
     from .world import World

@@ -2,10 +2,11 @@
 
 from typing import ClassVar
 
-from .....gossip.model.events import Event
-from .....gossip.model.inputs import LinkId
-from .....gossip.model.outputs import Outputs
-from .....gossip.protocol.messages import Message
+from clustrio.gossip.model.events import Event
+from clustrio.gossip.model.inputs import LinkId
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.protocol.messages import Message
+
 from .process import Process
 from .writes import AcknowledgedWrite
 

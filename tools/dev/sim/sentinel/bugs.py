@@ -3,8 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from ....sentinel.core import failover, hello, info, storage, voting
-from ....sentinel.core.state import SentinelState
+from clustrio.tools.sentinel.core import failover, hello, info, storage, voting
+from clustrio.tools.sentinel.core.state import SentinelState
+
 from ..common.bug_injection import Bug, PatchFunction, always_true, do_nothing
 
 

@@ -6,7 +6,8 @@ from typing import Final
 
 from attrs import define, field
 
-from ....sentinel.core.messages import Event, SendCommand
+from clustrio.tools.sentinel.core.messages import Event, SendCommand
+
 from .world import PRIMARY_NAME, FakeServer, SentinelProcess, SentinelWorld, SimulatedProcess
 
 _WARM_UP_MS: Final = 5_000

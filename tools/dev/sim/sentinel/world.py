@@ -7,14 +7,15 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Final, cast
 
-from .....gossip.model import inputs
-from .....gossip.model.inputs import LinkId
-from .....slots.address import Address
-from ....sentinel.core import messages, storage
-from ....sentinel.core.core import SentinelCore
-from ....sentinel.core.links import HELLO_CHANNEL
-from ....sentinel.core.state import Instance, SentinelState
-from ....sentinel.sentinel import Sentinel as Service
+from clustrio.gossip.model import inputs
+from clustrio.gossip.model.inputs import LinkId
+from clustrio.slots.address import Address
+from clustrio.tools.sentinel.core import messages, storage
+from clustrio.tools.sentinel.core.core import SentinelCore
+from clustrio.tools.sentinel.core.links import HELLO_CHANNEL
+from clustrio.tools.sentinel.core.state import Instance, SentinelState
+from clustrio.tools.sentinel.sentinel import Sentinel as Service
+
 from ..common.network import Network, Peer
 from ..common.queue import EventQueue
 

@@ -11,8 +11,8 @@ from typing import Final
 
 from attrs import frozen
 
-from ....common.wire import CallError, RespConnection, connect, encode
-from ....local.shape import HOST
+from clustrio.tools.common.wire import CallError, RespConnection, connect, encode
+from clustrio.tools.local.shape import HOST
 
 #: Placeholders for the batch number and for the number of the key group being written.
 _BATCH_PLACEHOLDER, _KEY_GROUP_PLACEHOLDER = "########", "@@@@@@@@"

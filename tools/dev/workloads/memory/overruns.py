@@ -5,8 +5,9 @@ from contextlib import closing
 from functools import partial
 from typing import Final
 
-from ....common.wire import CallError, RespConnection, connect, encode
-from ....local.shape import HOST
+from clustrio.tools.common.wire import CallError, RespConnection, connect, encode
+from clustrio.tools.local.shape import HOST
+
 from .loads import FIELD_TTL_LOAD, TIMEOUT_S, string_load
 from .trial import MB, TrialServer, peak_memory_case, wait_until
 

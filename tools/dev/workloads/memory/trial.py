@@ -9,10 +9,11 @@ from typing import Final
 
 from attrs import frozen
 
-from .....node.client.nodes import parse_info_fields
-from ....common.wire import CallError, LocalConnection
-from ....local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
-from ....local.shape import HOST
+from clustrio.node.client.nodes import parse_info_fields
+from clustrio.tools.common.wire import CallError, LocalConnection
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
+from clustrio.tools.local.shape import HOST
+
 from .loads import TIMEOUT_S, LoadWriter, WriteLoad
 
 MB: Final = 1 << 20

@@ -3,7 +3,8 @@
 from itertools import count
 from typing import Final
 
-from ......node.protocol_events import PlanStepStarted, ProtocolEvent
+from clustrio.node.protocol_events import PlanStepStarted, ProtocolEvent
+
 from ..clients import SimCoroutine
 from ..cluster import Cluster, Node
 from ..swarm import ClusterKind, Settings

@@ -3,12 +3,13 @@
 from collections.abc import Iterator
 from typing import Final
 
-from ......gossip.durable import messages
-from ......gossip.durable.leader import may_commit_alone
-from ......gossip.durable.records import LogPosition
-from ......gossip.durable.state import MemberState
-from ......gossip.durable.turn import BecamePrimary
-from ......node.protocol_events import Committed, ProtocolEvent, ShardMessageSent
+from clustrio.gossip.durable import messages
+from clustrio.gossip.durable.leader import may_commit_alone
+from clustrio.gossip.durable.records import LogPosition
+from clustrio.gossip.durable.state import MemberState
+from clustrio.gossip.durable.turn import BecamePrimary
+from clustrio.node.protocol_events import Committed, ProtocolEvent, ShardMessageSent
+
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from . import stored_writes

@@ -2,8 +2,9 @@
 
 from typing import Final
 
-from ......gossip.model import events
-from ......node.protocol_events import PlanStepStarted, ProtocolEvent
+from clustrio.gossip.model import events
+from clustrio.node.protocol_events import PlanStepStarted, ProtocolEvent
+
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from .report import ViolationReporter

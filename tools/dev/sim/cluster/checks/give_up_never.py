@@ -2,8 +2,9 @@
 
 from typing import Final, NamedTuple
 
-from ......gossip.model.failover_state import Phase
-from ......slots.history import NO_TERM, NO_TIP
+from clustrio.gossip.model.failover_state import Phase
+from clustrio.slots.history import NO_TERM, NO_TIP
+
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from ..system.world import Process

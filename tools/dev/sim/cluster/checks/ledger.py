@@ -11,15 +11,16 @@ from contextlib import contextmanager
 from enum import Enum
 from typing import Final, NamedTuple
 
-from ......gossip.model.slot_record import marked_slots
-from ......node.persistence.status import AofState
-from ......node.protocol_events import (
+from clustrio.gossip.model.slot_record import marked_slots
+from clustrio.node.persistence.status import AofState
+from clustrio.node.protocol_events import (
     KeysMigrated,
     PersistenceStep,
     ProtocolEvent,
     SlotKeysDeleted,
     SyncStep,
 )
+
 from ..cluster import Cluster, Node
 from ..swarm import ClusterKind, Settings
 from ..system.disk import Disk

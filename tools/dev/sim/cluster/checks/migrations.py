@@ -14,8 +14,8 @@ from typing import Final
 
 from attrs import Factory, define
 
-from ......gossip.model import events
-from ......node.protocol_events import (
+from clustrio.gossip.model import events
+from clustrio.node.protocol_events import (
     HandoverAbandoned,
     MigrationStepped,
     PersistenceStep,
@@ -23,6 +23,7 @@ from ......node.protocol_events import (
     ReplicaSkipped,
     SyncStep,
 )
+
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from . import stored_writes

@@ -6,7 +6,8 @@
 from collections.abc import Collection
 from typing import Final
 
-from ......slots.hashing import SLOT_COUNT
+from clustrio.slots.hashing import SLOT_COUNT
+
 from ..cluster import Node
 from . import stored_writes
 from .ledger import LossCause, WriteLedger

@@ -14,11 +14,12 @@ from typing import Final
 
 from attrs import Factory, define, evolve
 
-from ......gossip.model import events
-from ......gossip.model.failover_state import Phase
-from ......gossip.model.reasons import RoleChangeReason
-from ......node.protocol_events import KeysMigrated, ProtocolEvent
-from ......slots.history import includes_all_writes
+from clustrio.gossip.model import events
+from clustrio.gossip.model.failover_state import Phase
+from clustrio.gossip.model.reasons import RoleChangeReason
+from clustrio.node.protocol_events import KeysMigrated, ProtocolEvent
+from clustrio.slots.history import includes_all_writes
+
 from ..cluster import Cluster, Node
 from ..swarm import ClusterKind, Settings
 from ..system.world import Process

@@ -4,10 +4,11 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final, NamedTuple
 
-from ......gossip.model import events
-from ......gossip.model.reasons import RoleChangeReason
-from ......node.protocol_events import ProtocolEvent, SyncStep
-from ......slots.history import NO_TIP, is_ahead
+from clustrio.gossip.model import events
+from clustrio.gossip.model.reasons import RoleChangeReason
+from clustrio.node.protocol_events import ProtocolEvent, SyncStep
+from clustrio.slots.history import NO_TIP, is_ahead
+
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from ..system.world import Process

@@ -3,7 +3,8 @@
 A replica would recover from most violations with a later full sync, which hides the bug.
 """
 
-from ......node.protocol_events import ProtocolEvent, ReplayFailed
+from clustrio.node.protocol_events import ProtocolEvent, ReplayFailed
+
 from ..cluster import Node
 from . import stored_writes
 from .report import ViolationReporter

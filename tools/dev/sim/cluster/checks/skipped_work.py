@@ -10,16 +10,17 @@ from typing import Any
 
 from attrs import fields
 
-from ......gossip.actions.packets import send_ping
-from ......gossip.core import GossipCore
-from ......gossip.model.inputs import MessageReceived
-from ......gossip.model.outputs import Outputs
-from ......gossip.model.state import ClusterState, Link, Node
-from ......gossip.protocol.messages import Heartbeat, HistoryTipExtension, Message
-from ......gossip.protocol.wire import decode_untrusted
-from ......gossip.routine import Routine, is_uneventful
-from ......node.cluster.cluster import Cluster
-from ......node.machine import Machine
+from clustrio.gossip.actions.packets import send_ping
+from clustrio.gossip.core import GossipCore
+from clustrio.gossip.model.inputs import MessageReceived
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.model.state import ClusterState, Link, Node
+from clustrio.gossip.protocol.messages import Heartbeat, HistoryTipExtension, Message
+from clustrio.gossip.protocol.wire import decode_untrusted
+from clustrio.gossip.routine import Routine, is_uneventful
+from clustrio.node.cluster.cluster import Cluster
+from clustrio.node.machine import Machine
+
 from ...gossip.process import assert_only_pings
 from .timers import check_timers
 

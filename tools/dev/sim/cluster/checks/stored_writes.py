@@ -8,10 +8,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, Final
 
-from ......node.core import HashValue, ZSetValue
-from ......node.formats.rdb import ReadOptions, SnapshotReader, SnapshotSink, has_rdb_signature
-from ......node.formats.rdb.payload import decode_value_untrusted
-from ......slots.hashing import key_slot
+from clustrio.node.core import HashValue, ZSetValue
+from clustrio.node.formats.rdb import ReadOptions, SnapshotReader, SnapshotSink, has_rdb_signature
+from clustrio.node.formats.rdb.payload import decode_value_untrusted
+from clustrio.slots.hashing import key_slot
+
 from ..cluster import Node
 from ..system.disk import Disk
 

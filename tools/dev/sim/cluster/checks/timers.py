@@ -1,7 +1,7 @@
 """Checks that no part of a node has work that its timer doesn't cover."""
 
-from ......node.data.timers import NEVER_MS
-from ......node.machine import Machine
+from clustrio.node.data.timers import NEVER_MS
+from clustrio.node.machine import Machine
 
 #: Converting between the two clocks can be off by a millisecond each time.
 _ROUNDING_MS = 2

@@ -3,7 +3,7 @@
 import os
 from typing import BinaryIO
 
-from ......node.platforms.files import (
+from clustrio.node.platforms.files import (
     StrPath,
     is_valid_file_name,
     is_valid_windows_file_name,
@@ -12,6 +12,7 @@ from ......node.platforms.files import (
     sync_directory,
     write_bytes,
 )
+
 from ..system.disk import DATA_DIRECTORY, VOLUME_BYTES, Directory, Disk, Inode, absolute_path_of
 from ..system.files import BinaryFileReader, File
 from ..system.world import calling_process

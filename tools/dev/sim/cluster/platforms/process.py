@@ -2,7 +2,8 @@
 
 from typing import Final, NoReturn
 
-from ......node.platforms.process import CpuTime
+from clustrio.node.platforms.process import CpuTime
+
 from ..system.world import ProcessKilled, calling_process
 
 __all__ = [

@@ -5,7 +5,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 import trio
 
-from ......node.platforms.signals import is_interrupt
+from clustrio.node.platforms.signals import is_interrupt
+
 from ..system.trio_process import TrioProcess
 from ..system.world import ProcessKilled, calling_process
 

@@ -3,7 +3,7 @@
 import errno
 import socket
 
-from ......node.platforms.sockets import (
+from clustrio.node.platforms.sockets import (
     allows_direct_descriptor_io,
     connect,
     is_address_unavailable,
@@ -13,6 +13,7 @@ from ......node.platforms.sockets import (
     set_no_delay,
     set_tcp_options,
 )
+
 from ..system.files import PipeWriter, WakeupPipe
 from ..system.tcp import Socket
 from ..system.trio_process import getaddrinfo

@@ -16,7 +16,8 @@ from importlib import import_module
 from types import ModuleType
 from typing import Final, NoReturn
 
-from ......node import platforms
+from clustrio.node import platforms
+
 from . import clocks, connecting, entropy, files, polling, process, signals, sockets, threads
 
 #: The simulated modules, by the name of the real module.

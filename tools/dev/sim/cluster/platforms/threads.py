@@ -8,7 +8,8 @@ from typing import Any
 
 import trio
 
-from ......node.platforms.threads import ResultCallback
+from clustrio.node.platforms.threads import ResultCallback
+
 from ..system.world import calling_process
 
 __all__ = [

@@ -2,8 +2,9 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.events import EpochCollision, Event
-from ......gossip.model.outputs import Outputs
+from clustrio.gossip.model.events import EpochCollision, Event
+from clustrio.gossip.model.outputs import Outputs
+
 from .base import Checker
 
 if TYPE_CHECKING:

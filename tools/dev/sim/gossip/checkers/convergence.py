@@ -7,7 +7,8 @@ that the cluster is up (`ClusterUpChecker`).
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.state import ALL_SLOTS
+from clustrio.gossip.model.state import ALL_SLOTS
+
 from .base import Checker
 
 if TYPE_CHECKING:

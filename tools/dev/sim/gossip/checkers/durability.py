@@ -2,9 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.outputs import Outputs
-from ......gossip.model.state import bitmap_to_mask
-from ......gossip.protocol.messages import FailoverAuthAck
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.model.state import bitmap_to_mask
+from clustrio.gossip.protocol.messages import FailoverAuthAck
+
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,16 +2,17 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.events import (
+from clustrio.gossip.model.events import (
     Event,
     HealthChanged,
     NodeSuspected,
     NodeUnreachable,
     VotesAsked,
 )
-from ......gossip.model.outputs import Outputs
-from ......gossip.model.reasons import UnhealthyReason
-from ......gossip.protocol.messages import NodeId
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.model.reasons import UnhealthyReason
+from clustrio.gossip.protocol.messages import NodeId
+
 from .base import Checker
 
 if TYPE_CHECKING:

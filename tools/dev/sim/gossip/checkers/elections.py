@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.events import (
+from clustrio.gossip.model.events import (
     ElectionEnded,
     ElectionScheduled,
     ElectionWon,
@@ -10,10 +10,11 @@ from ......gossip.model.events import (
     FailoverNotStarted,
     VotesAsked,
 )
-from ......gossip.model.outputs import Outputs
-from ......gossip.model.reasons import ElectionEndReason, NoElectionReason
-from ......gossip.model.state import Node
-from ......gossip.protocol.messages import NodeFlag
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.model.reasons import ElectionEndReason, NoElectionReason
+from clustrio.gossip.model.state import Node
+from clustrio.gossip.protocol.messages import NodeFlag
+
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,9 +2,10 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.inputs import LinkId
-from ......gossip.model.outputs import Outputs
-from ......gossip.protocol.messages import Message
+from clustrio.gossip.model.inputs import LinkId
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.protocol.messages import Message
+
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -2,11 +2,12 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.config import TICK_MS
-from ......gossip.model.events import Event, NodeFailed, NodeRecovered, NodeSuspected
-from ......gossip.model.outputs import Outputs
-from ......gossip.model.reasons import FailureSource
-from ......gossip.protocol.messages import NodeId
+from clustrio.gossip.model.config import TICK_MS
+from clustrio.gossip.model.events import Event, NodeFailed, NodeRecovered, NodeSuspected
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.model.reasons import FailureSource
+from clustrio.gossip.protocol.messages import NodeId
+
 from .base import Checker
 
 if TYPE_CHECKING:

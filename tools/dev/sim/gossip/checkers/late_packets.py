@@ -2,8 +2,9 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.inputs import LinkId
-from ......gossip.protocol.messages import Heartbeat, Message, NodeId
+from clustrio.gossip.model.inputs import LinkId
+from clustrio.gossip.protocol.messages import Heartbeat, Message, NodeId
+
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -11,16 +11,17 @@ A normal manual failover loses no writes.
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.events import (
+from clustrio.gossip.model.events import (
     BecamePrimary,
     ConfigEpochTaken,
     Event,
     ManualFailoverEnded,
     OffsetReached,
 )
-from ......gossip.model.outputs import Outputs
-from ......gossip.model.reasons import RoleChangeReason
-from ......gossip.protocol.messages import NodeId
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.model.reasons import RoleChangeReason
+from clustrio.gossip.protocol.messages import NodeId
+
 from .base import Checker
 
 if TYPE_CHECKING:

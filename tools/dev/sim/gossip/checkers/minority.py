@@ -5,9 +5,10 @@ It may resume early only if no other node is elected in its place, now or during
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.events import ElectionWon, Event, HealthChanged, VotesAsked
-from ......gossip.model.outputs import Outputs
-from ......gossip.protocol.messages import NodeId
+from clustrio.gossip.model.events import ElectionWon, Event, HealthChanged, VotesAsked
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.protocol.messages import NodeId
+
 from .base import Checker
 
 if TYPE_CHECKING:

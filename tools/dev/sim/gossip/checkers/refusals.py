@@ -2,10 +2,11 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.events import Event, VoteRefused
-from ......gossip.model.outputs import Outputs
-from ......gossip.model.reasons import VoteRefusal
-from ......gossip.protocol.messages import Update
+from clustrio.gossip.model.events import Event, VoteRefused
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.model.reasons import VoteRefusal
+from clustrio.gossip.protocol.messages import Update
+
 from .base import Checker
 
 if TYPE_CHECKING:

@@ -7,10 +7,11 @@ its UPDATE messages would spread the error. Views may be stale, but never false.
 
 from typing import TYPE_CHECKING, ClassVar
 
-from ......gossip.model.inputs import LinkId
-from ......gossip.model.outputs import Outputs
-from ......gossip.model.state import Node, bitmap_to_mask, slots_in
-from ......gossip.protocol.messages import Message, NodeId, Update
+from clustrio.gossip.model.inputs import LinkId
+from clustrio.gossip.model.outputs import Outputs
+from clustrio.gossip.model.state import Node, bitmap_to_mask, slots_in
+from clustrio.gossip.protocol.messages import Message, NodeId, Update
+
 from .base import Checker
 
 if TYPE_CHECKING:
