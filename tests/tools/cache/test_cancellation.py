@@ -2,6 +2,7 @@
 callers.
 """
 
+import asyncio  # noqa: TID251
 import math
 import socket
 import struct
@@ -179,6 +180,31 @@ def test_loader_stops_using_an_ignored_argument_before_its_cancelled_caller_cont
             assert await value("second") == "second"
 
     anyio.run(main, backend=backend)
+
+
+def test_loader_can_clean_up_after_asyncio_has_cancelled_its_caller(url: str) -> None:
+    cache, events = Cache(url, timeout="1m"), list[str]()
+
+    async def main() -> None:
+        @cache.of("cleanup", retry_delay="1h")
+        async def value(_timeout: asyncio.Timeout | None) -> str:
+            if _timeout is not None:
+                _timeout.reschedule(0)
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    # Database drivers ask the server to stop the query.
+                    await asyncio.sleep(0.001)
+                    events.append("cleaned up")
+            return "loaded"
+
+        async with cache:
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(None) as timeout:
+                    await value(timeout)
+            assert (events, await value(None)) == (["cleaned up"], "loaded")
+
+    asyncio.run(main())
 
 
 async def test_queued_load_does_not_start_after_its_caller_is_cancelled(cache: Cache) -> None:

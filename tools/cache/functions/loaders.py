@@ -9,6 +9,7 @@ import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
+from ..connections.event_loops import ForwardingCancelScope
 from ..errors import LOG, CacheError, LoadInterruptedError
 from ..storage.batches import LoadBatcher
 from ..storage.cache_state import CacheState, LoopLocal
@@ -40,7 +41,7 @@ class CallerBoundLoad:
     def __init__(self) -> None:
         #: Set once the load can continue without its caller.
         self.is_detached = False
-        self._scope = anyio.CancelScope()
+        self._scope = ForwardingCancelScope()
         #: None until the load has started.
         self._ended: anyio.Event | None = None
 
@@ -48,7 +49,7 @@ class CallerBoundLoad:
         """Run the load. Raise LoadInterruptedError if the caller leaves."""
         self._ended = anyio.Event()
         try:
-            with self._scope:
+            with self._scope.enter():
                 await anyio.lowlevel.checkpoint_if_cancelled()
                 return await load()
         finally:
