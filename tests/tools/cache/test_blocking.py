@@ -1,6 +1,9 @@
 """Tests for the blocking cache API, which is used from threads."""
 
+import logging
 import os
+import subprocess
+import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -10,7 +13,7 @@ import pytest
 import trio
 
 from clustrio import ABSENT, Absent, Cache
-from clustrio.tools.cache.errors import CacheError, LockTimeoutError
+from clustrio.tools.cache.errors import LOG, CacheError, LockTimeoutError, UnavailableError
 from clustrio.tools.cache.functions.blocking import BlockingCache
 from clustrio.tools.cache.storage.cache_state import CacheState
 
@@ -183,6 +186,46 @@ def test_fork_waits_until_another_thread_has_started_the_event_loop(
         if not (child := os.fork()):
             os._exit(0 if has_started else 1)
         assert os.waitpid(child, 0)[1] == 0
+
+
+@pytest.mark.posix
+def test_cache_created_after_a_fork_without_hooks_does_not_use_the_parents_threads() -> None:
+    program = """
+import ctypes, os, signal, sys
+from clustrio import Cache
+
+Cache(sys.argv[1], timeout="1m").blocking.set("parent", 1)
+if not ctypes.PyDLL(None).fork():
+    signal.alarm(60)
+    cache = Cache(sys.argv[1], timeout="1m")
+    cache._loop.call(sys.modules["trio"].to_thread.run_sync, int)
+    os._exit(0)
+sys.exit(os.wait()[1] != 0)
+"""
+    with start_clustrio() as server:
+        # Looking up the hostname leaves an idle worker thread behind.
+        url = f"redis://localhost:{server.port}"
+        subprocess.run([sys.executable, "-c", program, url], check=True)
+
+
+def test_log_handler_that_calls_the_cache_does_not_deadlock_closing_it() -> None:
+    cache, errors = Cache("redis://127.0.0.1:1", timeout="10ms"), list[str]()
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            try:
+                cache.blocking.get("last error")
+            except CacheError as error:
+                errors.append(str(error))
+
+    with pytest.raises(UnavailableError):
+        cache.blocking.invalidate("reported when the cache is closed")
+    LOG.addHandler(handler := Handler())
+    try:
+        cache.close()
+    finally:
+        LOG.removeHandler(handler)
+    assert "would deadlock" in errors[-1]
 
 
 def test_blocking_cache_restarts_crashed_event_loop() -> None:
