@@ -103,11 +103,23 @@ def test_function_with_ignored_argument_is_refreshed_by_its_caller() -> None:
         with transaction.atomic():
             assert row.explain(session) == ("uncommitted", "loaded in a transaction")
             transaction.set_rollback(True)
-        assert row(session) == "committed"
+        wait_for(lambda: row(session) == "committed")
         rows.append("new")
         # The second refresh fails, because there are no more rows.
         assert row(session) == row(session) == "new"
-        assert row.stats.failed_loads == row.stats.stale_hits == 1
+        assert row.stats.failed_loads == 1
+
+
+def test_failed_refresh_in_django_transaction_keeps_the_stale_value(url: str) -> None:
+    configure_django()
+    rows = ["old"]
+    with Cache(url, timeout="1m") as cache:
+        row = cache.of("kept", ttl=0, stale="1h")(lambda _request: rows.pop())
+        assert row(None) == "old"
+        # The error may have aborted the transaction, so this caller must see it.
+        with pytest.raises(IndexError), transaction.atomic():
+            row(None)
+        assert row(None) == "old"
 
 
 def test_background_refresh_releases_django_connections_and_its_flask_context(

@@ -159,10 +159,13 @@ class InFlightLoads:
         return flight
 
     async def _revoke_lease(self, lease: Lease) -> None:
-        """End a lease immediately and wake its waiters, unless it has already ended."""
+        """End a lease and wake its waiters. A value that was being refreshed remains."""
         leases = self._store.lease_commands
         try:
-            if leases.is_success_reply(
+            if lease.entry_being_refreshed is not None:
+                expiring = evolve(lease, duration_ms=_TTL_MIN_MS)
+                await self._store.call(lease.key, leases.renew_command(expiring, 0))
+            elif leases.is_success_reply(
                 await self._store.call(lease.key, leases.renew_command(lease, 0))
             ):
                 await self._store.write_and_invalidate_local(lease.key, ["DEL", lease.key])
@@ -319,20 +322,7 @@ class InFlightLoads:
     async def release_lease(self, lease: Lease) -> None:
         """Release a lease without storing a value, as soon as its shard is available."""
         await self._store.failed_shards(lease.key).wait_for_recovery(lease.key)
-        if lease.entry_being_refreshed is None:
-            await self._revoke_lease(lease)
-            return
-        command = self._store.lease_commands.renew_command(
-            evolve(lease, duration_ms=_TTL_MIN_MS), 0
-        )
-        try:
-            await self._store.call(lease.key, command)
-        except CacheError as failure:
-            LOG.warning(
-                "failed to release the lease on %s, so it will expire: %s",
-                lease.key.decode(),
-                failure,
-            )
+        await self._revoke_lease(lease)
 
     async def _renew_lease(self, lease: Lease, started_at: float) -> None:
         is_granted = True
