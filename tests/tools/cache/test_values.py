@@ -123,6 +123,7 @@ HARD_TO_SERIALIZE_VALUE = HardToSerializeModel.model_validate(
         (Page, Page([Product(id=1)])),
         (list[Event], [Event(NOON), Event(NOON.astimezone(UTC)), Event(NOON.replace(tzinfo=None))]),
         (Any, {"at": NOON.astimezone(UTC)}),
+        (tuple[dict[datetime, int], Any], ({NOON: 1}, NOON.astimezone(UTC))),
         (HTTPStatus, HTTPStatus.OK),
         (tuple[Decimal, UUID, float], (Decimal("1.10"), UUID(int=7), math.nan)),
     ],
