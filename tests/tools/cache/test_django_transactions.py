@@ -4,7 +4,7 @@ import threading
 import unittest
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import pytest
@@ -105,21 +105,22 @@ def test_function_with_ignored_argument_is_refreshed_by_its_caller() -> None:
             transaction.set_rollback(True)
         wait_for(lambda: row(session) == "committed")
         rows.append("new")
-        # The second refresh fails, because there are no more rows.
-        assert row(session) == row(session) == "new"
-        assert row.stats.failed_loads == 1
+        assert row(session) == "new"
 
 
-def test_failed_refresh_in_django_transaction_keeps_the_stale_value(url: str) -> None:
+@pytest.mark.parametrize("block", [transaction.atomic, nullcontext])
+def test_caller_whose_session_failed_a_refresh_gets_the_error_and_others_the_stale_value(
+    url: str, block: Any
+) -> None:
     configure_django()
     rows = ["old"]
-    with Cache(url, timeout="1m") as cache:
-        row = cache.of("kept", ttl=0, stale="1h")(lambda _request: rows.pop())
+    with Cache(url, timeout="1m") as cache, Cache(url, timeout="1m") as other:
+        row = cache.of(block.__name__, ttl=0, stale="1h")(lambda _session: rows.pop())
         assert row(None) == "old"
-        # The error may have aborted the transaction, so this caller must see it.
-        with pytest.raises(IndexError), transaction.atomic():
+        # PostgreSQL has aborted the transaction, and would silently turn a commit into a rollback.
+        with pytest.raises(IndexError), block():
             row(None)
-        assert row(None) == "old"
+        assert other.of(block.__name__, stale="1h")(lambda: rows.pop())() == "old"
 
 
 def test_background_refresh_releases_django_connections_and_its_flask_context(
