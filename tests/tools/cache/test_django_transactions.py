@@ -4,7 +4,7 @@ import threading
 import unittest
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import pytest
@@ -103,11 +103,24 @@ def test_function_with_ignored_argument_is_refreshed_by_its_caller() -> None:
         with transaction.atomic():
             assert row.explain(session) == ("uncommitted", "loaded in a transaction")
             transaction.set_rollback(True)
-        assert row(session) == "committed"
+        wait_for(lambda: row(session) == "committed")
         rows.append("new")
-        # The second refresh fails, because there are no more rows.
-        assert row(session) == row(session) == "new"
-        assert row.stats.failed_loads == row.stats.stale_hits == 1
+        assert row(session) == "new"
+
+
+@pytest.mark.parametrize("block", [transaction.atomic, nullcontext])
+def test_caller_whose_session_failed_a_refresh_gets_the_error_and_others_the_stale_value(
+    url: str, block: Any
+) -> None:
+    configure_django()
+    rows = ["old"]
+    with Cache(url, timeout="1m") as cache, Cache(url, timeout="1m") as other:
+        row = cache.of(block.__name__, ttl=0, stale="1h")(lambda _session: rows.pop())
+        assert row(None) == "old"
+        # PostgreSQL has aborted the transaction, and would silently turn a commit into a rollback.
+        with pytest.raises(IndexError), block():
+            row(None)
+        assert other.of(block.__name__, stale="1h")(lambda: rows.pop())() == "old"
 
 
 def test_background_refresh_releases_django_connections_and_its_flask_context(
