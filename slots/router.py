@@ -1,5 +1,9 @@
 """Request routing: serve a command on this node, redirect it, or reject it.
 
+MOVED tells a client that another node owns the slot. A slot is *open* while its keys move from its
+owner, where it is *migrating*, to a target, where it is *importing*. ASK tells a client to retry
+only this command on the target, preceded by ASKING.
+
 The decision depends only on the command's keys (or those of all commands queued by MULTI) and on
 the flags in `RoutingRequest`. The caller converts it into a reply. The rules apply in this order:
 
@@ -10,7 +14,8 @@ the flags in `RoutingRequest`. The caller converts it into a reply. The rules ap
   3. If the cluster is down, reject the command unless the configuration allows it.
   4. Serve MIGRATE for an open slot, wherever its keys are.
   5. For a migrating slot, serve the command if all keys are still here. Reply ASK if none
-     are, and TRYAGAIN if only some are.
+     are, and TRYAGAIN if only some are. This only starts once the slot's MIGRATING mark is safe
+     from a failover; until then, no key can have moved (`slots_with_new_mark`).
   6. For an importing slot, serve the command after ASKING, but reply TRYAGAIN if it has several
      keys and some are missing. Under rules 5 and 6, a command that uses two databases gets
      TRYAGAIN.
@@ -212,9 +217,11 @@ def _maybe_route_open_slot(
     is_readonly: bool,
 ) -> RoutingDecision | None:
     """Return the decision for a migrating or importing slot, or None to route normally."""
+    if slot in view.slots_with_new_mark:
+        return None
     # A replica's ASK for a write could create a key on the target that the primary still serves.
     is_replica_read = is_readonly and not (request.is_write or request.has_queued_write)
-    if (view.is_replica and not is_replica_read) or slot in view.slots_with_new_mark:
+    if view.is_replica and not is_replica_read:
         return None
     target = view.table.migrating.get(slot) if owner == (view.primary_id or view.my_id) else None
     if target is None and slot not in view.table.importing:

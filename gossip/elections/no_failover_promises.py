@@ -137,7 +137,7 @@ def on_promise_request(turn: GossipTurn, requester: Node, header: Header) -> int
 
 def _may_promise(turn: GossipTurn, requester: Node, header: Header) -> bool:
     state = turn.state
-    if not state.is_voter(state.myself) or requester.has_timed_out or not state.has_quorum:
+    if not state.is_voter(state.myself) or requester.has_timed_out or not state.reaches_majority:
         return False
     if not state.is_voter(requester) or requester.slots != header.slots:
         return False

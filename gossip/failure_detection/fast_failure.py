@@ -73,7 +73,7 @@ def suspect_if_unreachable(turn: GossipTurn, node: Node) -> None:
     if (
         not node.is_failing
         and not wants_full_node_timeout(node)
-        and has_quorum_without_node(turn, node)
+        and reaches_majority_without(turn, node)
     ):
         _suspect_unreachable_nodes(turn, [node])
 
@@ -101,7 +101,7 @@ def wants_full_node_timeout(node: Node) -> bool:
     return node.prefers_restart_to_failover
 
 
-def has_quorum_without_node(turn: GossipTurn, node: Node) -> bool:
+def reaches_majority_without(turn: GossipTurn, node: Node) -> bool:
     """Return whether this node can reach a majority of the voters without `node`."""
     state = turn.state
     return not state.is_voter(node) or state.quorum <= sum(

@@ -75,7 +75,7 @@ class EarlySuspicionChecker(Checker):
             link = state.links.get(link_id)
             if pipe.target is subject and link is not None and link.data_received_at is not None:
                 self.fail(f"{description}, though they are connected")
-        if subject.config.prefers_restart_to_failover and state.has_quorum:
+        if subject.config.prefers_restart_to_failover and state.reaches_majority:
             self.fail(f"{description}, though it has asked to be waited for")
         for other in self.world.processes:
             if not other.config.allows_fast_failover and not state.nodes[other.node_id].is_failing:

@@ -38,7 +38,7 @@ class MinorityPrimaryChecker(Checker):
     def on_tick(self, process: "Process") -> None:
         """Record whether the node is in a minority."""
         state = process.core.state
-        if not state.is_ok and not state.has_quorum:
+        if not state.is_ok and not state.reaches_majority:
             self.minority_detected_at[process.index, process.boot_count] = self.now
         if not state.myself.slot_mask or self.world.reaches_quorum(process):
             self.in_minority_since.pop(process.index, None)
