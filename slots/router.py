@@ -14,8 +14,8 @@ the flags in `RoutingRequest`. The caller converts it into a reply. The rules ap
   3. If the cluster is down, reject the command unless the configuration allows it.
   4. Serve MIGRATE for an open slot, wherever its keys are.
   5. For a migrating slot, serve the command if all keys are still here. Reply ASK if none
-     are, and TRYAGAIN if only some are. This only starts once the slot's MIGRATING mark is safe
-     from a failover; until then, no key can have moved (`slots_with_new_mark`).
+     are, and TRYAGAIN if only some are. This only starts once this node's replicas know that
+     the slot is migrating. Until then, no key can have moved (`slots_with_unsettled_mark`).
   6. For an importing slot, serve the command after ASKING, but reply TRYAGAIN if it has several
      keys and some are missing. Under rules 5 and 6, a command that uses two databases gets
      TRYAGAIN.
@@ -124,7 +124,7 @@ class RoutingState:
     #: Serve commands with keys in several slots if this node owns all of them.
     allow_cross_slot: bool = False
     #: Migrating slots from which no key has moved yet, and that are served as if they weren't open.
-    slots_with_new_mark: set[int] = Factory(set)
+    slots_with_unsettled_mark: set[int] = Factory(set)
 
     @property
     def is_replica(self) -> bool:
@@ -217,7 +217,7 @@ def _maybe_route_open_slot(
     is_readonly: bool,
 ) -> RoutingDecision | None:
     """Return the decision for a migrating or importing slot, or None to route normally."""
-    if slot in view.slots_with_new_mark:
+    if slot in view.slots_with_unsettled_mark:
         return None
     # A replica's ASK for a write could create a key on the target that the primary still serves.
     is_replica_read = is_readonly and not (request.is_write or request.has_queued_write)

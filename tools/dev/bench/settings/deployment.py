@@ -97,7 +97,7 @@ class Deployment:
         self, stack: ExitStack, command: Sequence[str], peer: Peer, directory: Path, cpu: int | None
     ) -> None:
         self._peer, self._cpu = peer, cpu
-        self._tls_context: ssl.SSLContext = ssl.create_default_context(cafile=directory / "ca.pem")
+        self._tls_context = ssl.create_default_context(cafile=directory / "ca.pem")
         self._tls_context.set_ecdh_curve(KEY_EXCHANGE_GROUP)
         options = ["--cluster-enabled", "yes", "--auto-aof-rewrite-percentage", "0"]
         certificates = directory if peer is Peer.TLS_REPLICA else None
@@ -131,7 +131,8 @@ class Deployment:
 
     def _connect(self, index: int, *, uses_tls: bool) -> socket.socket:
         if not uses_tls:
-            return self._servers[index].connect(_TIMEOUT_S)
+            server: ServerProcess = self._servers[index]
+            return server.connect(_TIMEOUT_S)
         client = socket.create_connection((HOST, self._tls_ports[index]), _TIMEOUT_S)
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return self._tls_context.wrap_socket(client, server_hostname=HOST)

@@ -367,7 +367,7 @@ class WriteLedger:
         for tag in TRACKED_TAGS:
             self._writes_at_last_inspection[node, tag] = set()
         kept = set[bytes]()
-        if node.disk.corrupt_files and node.has_logged("so it starts empty"):
+        if node.disk.corrupt_files and any("-corrupt/" in path for path in node.disk.files):
             # The node syncs with its shard instead, but must have set aside every synced write.
             kept = stored_writes.tokens_in_set_aside_files([node.disk])
         for tag, stored in self._expected_on_disk.pop(node.disk, {}).items():
