@@ -114,3 +114,16 @@ def test_split_requests_get_the_replies_of_the_reference_parser(
         data = draw_input(rng)
         is_same = actual_output(plane, data, rng, uses_tls=uses_tls) == expected_output(data)
         assert is_same, f"input {number} of {len(data)} bytes: {data[:200]!r}"
+
+
+@pytest.mark.parametrize("reply_bytes", [1, _BULK_MAX_BYTES - 100], ids=["closing", "backlog"])
+def test_input_after_a_protocol_error_is_ignored(reply_bytes: int) -> None:
+    """A large reply ends the client's turn, which delays the error until more input has arrived."""
+    node = node_without_effect_recording()
+    node.call("SET", "large", b"x" * reply_bytes)
+    session = node.connect().session
+    output = node.machine.process_input(session, b"GET large\r\nGET large\r\n*x\r\n")
+    for more in (encode_command([b"SET", b"k", b"v"]), b"*x\r\n"):
+        output += node.machine.process_input(session, more)
+    assert output.count(b"Protocol error") == 1
+    assert node.call("EXISTS", "k") == 0
