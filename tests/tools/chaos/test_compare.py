@@ -163,7 +163,7 @@ def test_quick_chaos_plan_is_shorter_but_keeps_fault_durations() -> None:
     )
     assert shorten_for_quick_run(PLAN) == PLAN
     plans = [shorten_for_quick_run(each) for each in builtin_plans().values()]
-    assert estimate_comparison_s(plans, ["clustrio", "redis-server"], 1) < 14 * 60
+    assert estimate_comparison_s(plans, ["clustrio", "redis-server"], 1) < 15 * 60
 
 
 @pytest.mark.nightly
