@@ -53,7 +53,7 @@ def test_removed_or_inserted_command_is_a_mismatch() -> None:
 def test_torn_file_is_no_mismatch_even_if_a_value_contains_checksum_lines() -> None:
     data = file_of(SET, encode_command([b"SET", b"backup", file_of(SET, SET)]))
     for size in range(len(data)):
-        integrity, checksum, _ = verify(data[:size])
+        integrity, checksum, *_ = verify(data[:size])
         is_whole = size in (0, len(file_of(SET)))
         assert integrity is (Integrity.VERIFIED if is_whole else Integrity.UNVERIFIED_TAIL), size
         assert verify(data[:size] + checksum.add_line()).integrity is Integrity.VERIFIED
