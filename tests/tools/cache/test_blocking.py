@@ -194,7 +194,9 @@ def test_cache_created_after_a_fork_without_hooks_does_not_use_the_parents_threa
 import ctypes, os, signal, sys
 from clustrio import Cache
 
-Cache(sys.argv[1], timeout="1m").blocking.set("parent", 1)
+parent = Cache(sys.argv[1], timeout="1m")
+parent.blocking.set("parent", 1)
+parent.close()  # Without hooks, the child could deadlock if another thread were running.
 if not ctypes.PyDLL(None).fork():
     signal.alarm(60)
     cache = Cache(sys.argv[1], timeout="1m")
