@@ -56,6 +56,7 @@ from .servers import CLUSTRIO, REDIS, VALKEY
 
 ROLLING_UPGRADE: Final = "Rolling upgrade"
 RESHARD: Final = "Reshard"
+SHORT_NODE_TIMEOUT_MS: Final = 1000
 _ZONE_CASE: Final = "Loss of a zone"
 _ZONE_SHARD_COUNT: Final = 15
 _ZONE_COUNT: Final = 3
@@ -106,7 +107,7 @@ class Event:
 _FAILOVERS: Final = (
     *map(Event, FAULTS),
     *(Event(fault, TUNED_NODE_TIMEOUT_MS) for fault in FAULTS),
-    Event(HUNG_PROCESS, 1000),
+    *(Event(fault, SHORT_NODE_TIMEOUT_MS) for fault in FAULTS),
 )
 _PLANNED_EVENTS: Final = (Event(ROLLING_UPGRADE), Event(RESHARD))
 EVENTS: Final = (

@@ -120,7 +120,9 @@ def _sample_dataset(dataset: _Dataset, setup: Setup) -> list[Sample]:
     if setup.is_quick and dataset.key_count > 1:
         dataset = evolve(dataset, key_count=int(dataset.key_count * QUICK_SCALE))
     measure = partial(_measure_growth, dataset, list(_batches(dataset)))
-    return sample_alternately(setup.servers, measure, rounds=1)
+    # The README shows the figure for strings, and promises a median of three runs.
+    is_in_readme = dataset.kind is _STRING_KIND and not setup.is_quick
+    return sample_alternately(setup.servers, measure, rounds=3 if is_in_readme else 1)
 
 
 def memory_cases(setup: Setup) -> Iterator[Case]:

@@ -1,14 +1,15 @@
 """The README's comparison with Redis and Valkey, which combines the results of several sections."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from attrs import frozen
 
-from .availability import Event
-from .harness import CRASH, DEAD_MACHINE, HUNG_PROCESS, format_seconds
+from .availability import SHORT_NODE_TIMEOUT_MS, Event
+from .comparison import format_cost
+from .harness import FAULTS, format_seconds
 from .results import SectionResults
-from .section import PageError, Table
+from .section import BENCHMARK_PAGE, PageError, Table
 from .servers import CLUSTRIO, REDIS, VALKEY
 
 _SERVERS: Final = (CLUSTRIO, REDIS, VALKEY)
@@ -18,53 +19,61 @@ _RUNS_MIN: Final = 3
 
 @frozen
 class _Row:
-    """A metric of one case of a section."""
+    """A metric of one or two cases of a section."""
 
     label: str
     section: str
-    case: str
+    cases: tuple[str, ...]
     metric: str
-    format_value: Callable[[float], str]
+    unit: str
 
     def cell(self, results: SectionResults, server: str) -> str:
-        """Format the median of one server."""
-        if len(results.values(self.case, server, self.metric)) < _RUNS_MIN:
+        """Format the medians of one server."""
+        if any(len(results.values(case, server, self.metric)) < _RUNS_MIN for case in self.cases):
             raise PageError(f"README.md needs {_RUNS_MIN} runs of {server} for: {self.label}")
-        return self.format_value(results.median(self.case, server, self.metric))
+        format_value = format_seconds if self.unit == "s" else format_cost
+        figures = (format_value(results.median(case, server, self.metric)) for case in self.cases)
+        return f"{' / '.join(figures)} {self.unit}"
+
+
+def _cpu_row(command: str) -> _Row:
+    label = f"CPU per `{command}`, alone / in pipelines of 16"
+    return _Row(label, "commands", (command, f"{command} -P 16"), "cpu_us", "µs")
 
 
 def _failover_row(fault: str) -> _Row:
     return _Row(
-        f"Failover after a {fault.lower()}",
+        f"Failover after a {fault.lower()}, with a node timeout of 15 s (default) / 1 s",
         "availability",
-        Event(fault).name,
+        (Event(fault).name, Event(fault, SHORT_NODE_TIMEOUT_MS).name),
         "outage_s",
-        lambda seconds: f"{format_seconds(seconds)} s",
+        "s",
     )
 
 
 _ROWS: Final = (
+    *map(_cpu_row, ("GET", "SET")),
     _Row(
-        "`SET` per second on one node, in pipelines of 16",
-        "throughput",
-        "SET -P 16",
-        "requests_per_s",
-        lambda rate: f"{round(rate, -3):,.0f}",
-    ),
-    _Row(
-        "CPU per unpipelined request with TLS, an AOF and a replica",
+        "The same for a mix of both, with 1 KB values, TLS, an ACL, an AOF and a replica",
         "settings",
-        "The production workload -P 1",
+        ("The production workload -P 1", "The production workload -P 16"),
         "cpu_us",
-        "{:.0f} µs".format,
+        "µs",
     ),
-    *map(_failover_row, (CRASH, DEAD_MACHINE, HUNG_PROCESS)),
+    _Row(
+        "Memory per key with a 64-byte value",
+        "commands",
+        ("memory: String of 64 bytes",),
+        "bytes_per_element",
+        "bytes",
+    ),
+    *map(_failover_row, FAULTS),
 )
 
 
-def summary_table(results: Mapping[str, SectionResults]) -> Table:
-    """Return the README's table, given the results of all sections."""
-    rows = [["Measurement", *map(results["throughput"].label, _SERVERS)]]
+def summary_tables(results: Mapping[str, SectionResults]) -> list[Table]:
+    """Return the table for the README and for the benchmark page, given all sections' results."""
+    rows = [["Measurement", *map(results["commands"].label, _SERVERS)]]
     for row in _ROWS:
         rows.append([row.label, *(row.cell(results[row.section], server) for server in _SERVERS)])
-    return Table("summary", rows, "README.md")
+    return [Table("summary", rows, path) for path in ("README.md", BENCHMARK_PAGE)]

@@ -9,7 +9,7 @@ from .. import REPOSITORY_ROOT
 from ..bench.catalog import SECTIONS
 from ..bench.results import RESULTS_PATH, SectionResults, read_results
 from ..bench.section import PageError, Publication, Section, Table
-from ..bench.summary import summary_table
+from ..bench.summary import summary_tables
 from . import write_or_check
 
 
@@ -19,11 +19,16 @@ class MissingResultsError(Exception):
 
 def _conditions_table(results: Mapping[str, SectionResults]) -> Table:
     """List how each section was measured. The digest makes a change to any sample visible."""
-    rows = [("Section", "Date", "Commit", "Machine", "Load average", "Digest of the results")]
+    machines = {name: each.conditions.machine.split(", ") for name, each in results.items()}
+    first, *others = machines.values()
+    shared = [part for part in first[1:] if all(part in each for each in others)]
+    heading = ", ".join(["Machine", *shared]).replace(", ", "; all have ", 1)
+    rows = [("Section", "Date", "Commit", heading, "Load average", "Digest of the results")]
     for name, section in results.items():
         found, digest = section.conditions, sha256(repr(section).encode()).hexdigest()[:8]
         load = f"{found.load_average:.1f}"
-        rows.append((f"`{name}`", found.date, found.commit, found.machine, load, digest))
+        machine = ", ".join(part for part in machines[name] if part not in shared)
+        rows.append((f"`{name}`", found.date, found.commit, machine, load, digest))
     return Table("conditions", rows)
 
 
@@ -39,7 +44,7 @@ def _publications(
     for section in sections:
         yield from section.publish(results[section.name])
     if tuple(sections) == SECTIONS:  # A subset may be missing some of the summary's results.
-        yield summary_table(results)
+        yield from summary_tables(results)
 
 
 def updated_pages(
