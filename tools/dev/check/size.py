@@ -15,10 +15,10 @@ from .. import REPOSITORY_ROOT
 from .sources import project_files
 
 LINE_LIMITS: Final = {
-    "server": 149_000,
-    "shipped tools": 61_400,
-    "tools/dev": 37_000,
-    "tests": 133_200,
+    "server": 149_200,
+    "shipped tools": 61_500,
+    "tools/dev": 37_200,
+    "tests": 133_800,
 }
 MARKDOWN_WORD_LIMIT: Final = 121_600
 #: The first prefix that matches a path determines its part.
