@@ -268,15 +268,16 @@ def _cases(setup: Setup) -> Iterator[Case]:
 
 def _publish_failovers(results: SectionResults) -> Iterator[Publication]:
     servers = (REDIS, VALKEY, CLUSTRIO)
-    for name, summarize in (("failover-median", statistics.median), ("failover-worst", max)):
-        rows = [["Fault", "Node timeout", *map(results.label, servers), "Clustrio, durable shards"]]
-        for event in _FAILOVERS:
-            columns = [(event.name, server) for server in servers]
-            columns.append((evolve(event, is_durable=True).name, CLUSTRIO))
-            times_s = [summarize(results.values(*column, "outage_s")) for column in columns]
-            cells = [f"{format_seconds(time_s)} s" for time_s in times_s]
-            rows.append([event.kind, f"{event.timeout_ms // 1000} s", *cells])
-        yield Table(name, rows)
+    rows = [["Fault", "Node timeout", *map(results.label, servers), "Clustrio, durable shards"]]
+    for event in _FAILOVERS:
+        columns = [(event.name, server) for server in servers]
+        columns.append((evolve(event, is_durable=True).name, CLUSTRIO))
+        cells = [
+            f"{format_seconds(statistics.median(times_s))} ({format_seconds(max(times_s))})"
+            for times_s in (results.values(*column, "outage_s") for column in columns)
+        ]
+        rows.append([event.kind, f"{event.timeout_ms // 1000} s", *cells])
+    yield Table("failover", rows)
     zone_s = results.values(_ZONE_CASE, CLUSTRIO, "outage_s")
     yield Sentence(
         BENCHMARK_PAGE,

@@ -43,7 +43,7 @@ def _cpu_row(command: str) -> _Row:
 
 def _failover_row(fault: str) -> _Row:
     return _Row(
-        f"Failover after a {fault.lower()}, with a node timeout of 15 s (default) / 1 s",
+        f"Failover after a {fault.lower()}, node timeout 15 s (default) / 1 s",
         "availability",
         (Event(fault).name, Event(fault, SHORT_NODE_TIMEOUT_MS).name),
         "outage_s",
@@ -54,7 +54,7 @@ def _failover_row(fault: str) -> _Row:
 _ROWS: Final = (
     *map(_cpu_row, ("GET", "SET")),
     _Row(
-        "The same for a mix of both, with 1 KB values, TLS, an ACL, an AOF and a replica",
+        "Both mixed, with 1 KB values, TLS, an ACL, an AOF and a replica",
         "settings",
         ("The production workload -P 1", "The production workload -P 16"),
         "cpu_us",
