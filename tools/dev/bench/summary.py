@@ -32,8 +32,8 @@ class _Row:
         if any(len(results.values(case, server, self.metric)) < _RUNS_MIN for case in self.cases):
             raise PageError(f"README.md needs {_RUNS_MIN} runs of {server} for: {self.label}")
         format_value = format_seconds if self.unit == "s" else format_cost
-        figures = (format_value(results.median(case, server, self.metric)) for case in self.cases)
-        return f"{' / '.join(figures)} {self.unit}"
+        medians = (format_value(results.median(case, server, self.metric)) for case in self.cases)
+        return f"{' / '.join(medians)} {self.unit}"
 
 
 def _cpu_row(command: str) -> _Row:

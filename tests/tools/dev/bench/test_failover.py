@@ -55,8 +55,8 @@ def test_lost_writes_are_violations_only_in_planned_events_and_durable_shards() 
 def test_one_run_publishes_failover_times_with_default_and_tuned_node_timeouts() -> None:
     results = {"availability": _availability_results(downtime_s=1)}
     page = updated_pages(REPOSITORY_ROOT, [AVAILABILITY], results)[REPOSITORY_ROOT / BENCHMARK_PAGE]
-    assert "| Dead machine    | 15 s         | 1.0 s " in page
-    assert "| Dead machine    | 5 s          | 1.0 s " in page
+    assert "| Dead machine    | 15 s         | 1.0 (" in page
+    assert "| Dead machine    | 5 s          | 1.0 (" in page
 
 
 @pytest.mark.slow
