@@ -107,7 +107,7 @@ def test_bug_during_migrate_leaves_no_key_locked(
 def test_uncontained_bugs_crash_node_with_logged_error(
     case: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with new_cluster() as cluster, closing(client_of(cluster.nodes[0])) as client:
+    with closing(new_cluster().start()) as cluster, closing(client_of(cluster.nodes[0])) as client:
         client.call("SET", "b", 1)
         args: tuple[Any, ...] = ("DBSIZE",)
         if case == "deleting migrated keys":
@@ -126,8 +126,9 @@ def test_uncontained_bugs_crash_node_with_logged_error(
             monkeypatch.setenv(FATAL_BUGS_ENV_VAR, "1")
             monkeypatch.setattr(forwarding, "resume_client", raise_injected_error)
         client.send(*args)
-        wait_for(lambda: "The node failed" in cluster.nodes[0].log())
-        wait_for(lambda: INJECTED_ERROR in cluster.nodes[0].log())
+        wait_for(cluster.find_crash)
+        assert "The node failed" in cluster.nodes[0].log()
+        assert INJECTED_ERROR in cluster.nodes[0].log()
 
 
 # --- other ports, and the proxy ------------------------------------------------------------------
