@@ -432,6 +432,31 @@ def test_shard_with_a_majority_and_a_copy_may_only_stay_down_for_a_documented_re
         availability.require_service()
 
 
+def test_former_primary_may_wait_for_its_successor_if_a_restarted_replica_has_newer_data(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        2, 0, 0, cluster_node_timeout=500, repl_diskless_sync_delay=0, appendonly="yes"
+    )
+    former = cluster.owner_of_key("{b}")
+    replicas, availability = list(former.replicas), start_checks(cluster).availability
+    assert former.call("SET", "{b}", "old") == b"OK"
+    cluster.run(1)
+    former.kill()
+    assert cluster.run_until(lambda: any(node.is_primary for node in replicas), 5)
+    replica, successor = sorted(replicas, key=lambda node: node.is_primary)
+    assert successor.call("SET", "{b}", "new") == b"OK"
+    cluster.run(1)
+    successor.kill()
+    replica.restart()
+    former.start()
+    assert cluster.run_until(lambda: former.is_loaded and not former.is_primary, 5)
+    availability.require_service()
+    successor.start()
+    assert cluster.run_until_healthy()
+    assert cluster.call("GET", "{b}") == b"new"
+
+
 def test_slots_that_a_durable_shard_has_offered_may_wait_for_a_missing_target(
     simulate: SimulatedClusterFactory,
 ) -> None:
