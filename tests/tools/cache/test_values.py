@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -270,10 +270,11 @@ def test_blocking_methods_can_be_cached() -> None:
         assert list(inspect.signature(Shop().product).parameters) == ["id"]
 
 
-def test_class_methods_can_be_cached_with_either_order_of_decorators() -> None:
+@pytest.mark.parametrize("base", [object, NamedTuple])
+def test_class_methods_can_be_cached_with_either_order_of_decorators(base: Any) -> None:
     with Cache("memory:") as cache:
 
-        class Shop:
+        class Shop(base):  # type: ignore[misc]
             @classmethod
             @cache.of
             def inner(cls, id: int) -> str:

@@ -19,11 +19,16 @@ class CachedClassMethod(classmethod):  # type: ignore[type-arg]
 
 
 class _ClassMethodReplacer:
+    def __init__(self, class_body: dict[str, Any]) -> None:
+        self._class_body = class_body
+
     def __set_name__(self, owner: type, own_name: str) -> None:
         delattr(owner, own_name)
-        for name, value in [*vars(owner).items()]:
+        for name, value in [*self._class_body.items()]:
             if type(value) is classmethod and isinstance(value.__func__, Cached | BlockingCached):
-                setattr(owner, name, CachedClassMethod(value.__func__))
+                # NamedTuple copies the rest of the class body to the class after this call.
+                self._class_body[name] = CachedClassMethod(value.__func__)
+                setattr(owner, name, self._class_body[name])
 
 
 def prepare_enclosing_class(function: object) -> None:
@@ -33,4 +38,4 @@ def prepare_enclosing_class(function: object) -> None:
     while frame is not None and frame.f_code.co_qualname != class_name:
         frame = frame.f_back
     if frame is not None:
-        frame.f_locals["__clustrio_class_methods__"] = _ClassMethodReplacer()
+        frame.f_locals["__clustrio_class_methods__"] = _ClassMethodReplacer(frame.f_locals)
