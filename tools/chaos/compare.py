@@ -17,7 +17,7 @@ from attrs import evolve, frozen
 from ..local.errors import LocalServerError
 from .history import History, history_to_json_lines
 from .page import comparison_page, html_report
-from .plan import Plan, with_duration
+from .plan import Plan, with_duration, with_node_timeout
 from .report import format_seconds_list
 from .run import LOAD_AFTER_RECOVERY_S, run_plan
 from .verdict import RunStats, Verdict, check_history
@@ -226,7 +226,13 @@ def as_json(outcomes: Sequence[RunOutcome], rows: Sequence[ComparisonRow]) -> st
 
 def shorten_for_quick_run(plan: Plan) -> Plan:
     """Shorten a plan for --quick."""
-    return with_duration(plan, QUICK_DURATION_S) if plan.duration_s > QUICK_DURATION_S else plan
+    if plan.duration_s <= QUICK_DURATION_S:
+        return plan
+    if sum(fault.for_s or 0 for fault in plan.faults) > QUICK_DURATION_S:
+        # The faults would overlap, so shorten them too, and the node timeout that they outlast.
+        share = QUICK_DURATION_S / plan.duration_s
+        return with_node_timeout(plan, int(plan.node_timeout_ms * share))
+    return with_duration(plan, QUICK_DURATION_S)
 
 
 def estimate_comparison_s(plans: Sequence[Plan], servers: Sequence[str], rounds: int) -> float:

@@ -162,6 +162,9 @@ def test_quick_chaos_plan_is_shorter_but_keeps_fault_durations() -> None:
         5.0,
     )
     assert shorten_for_quick_run(PLAN) == PLAN
+    crash, dead_machine, _ = shorten_for_quick_run(builtin_plans()["outages"]).faults
+    assert crash.for_s is not None
+    assert crash.at_s + crash.for_s < dead_machine.at_s
     plans = [shorten_for_quick_run(each) for each in builtin_plans().values()]
     assert estimate_comparison_s(plans, ["clustrio", "redis-server"], 1) < 15 * 60
 
