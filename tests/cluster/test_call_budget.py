@@ -42,4 +42,8 @@ def test_primary_stays_within_its_budget_of_calls(tmp_path: Path) -> None:
         # On a busy machine, a late heartbeat causes extra ticks, so one good attempt is enough.
         assert any(calls_of_first_primary(nodes, 0) <= 800 for _ in range(10))
         # The replicas serve a fifth of the reads, which leaves the primary 700 requests per second.
-        assert any(calls_of_first_primary(nodes, 860) <= 1500 for _ in range(10))
+        # Subtracting an idle period leaves the cost of the requests, without those extra ticks.
+        assert any(
+            calls_of_first_primary(nodes, 860) - calls_of_first_primary(nodes, 0) <= 700
+            for _ in range(5)
+        )
