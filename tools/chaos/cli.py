@@ -261,7 +261,9 @@ def _apply_plan_overrides(plan: Plan, options: argparse.Namespace) -> Plan:
         plan = evolve(plan, seed=options.seed)
     if options.node_timeout is not None:
         plan = with_node_timeout(plan, max(plan.node_timeout_ms, options.node_timeout))
-        plan = evolve(plan, node_timeout_ms=options.node_timeout)
+        # As a directive, the node timeout isn't raised on a busy machine.
+        directives = {**plan.options, "cluster-node-timeout": str(options.node_timeout)}
+        plan = evolve(plan, node_timeout_ms=options.node_timeout, options=directives)
     if options.duration is not None:
         plan = with_duration(plan, options.duration)
     return evolve(plan, like_redis=plan.like_redis or options.like_redis)
@@ -365,9 +367,10 @@ def _compare_servers(options: argparse.Namespace) -> int:
     names = builtin_plans() if options.plans == [ALL_PLANS_KEYWORD] else options.plans
     if not names:
         return _compare_write_durability(options)
-    plans = [_apply_plan_overrides(load_plan(name), options) for name in names]
+    plans = [load_plan(name) for name in names]
     if options.quick:
         plans = [shorten_for_quick_run(plan) for plan in plans]
+    plans = [_apply_plan_overrides(plan, options) for plan in plans]
     servers = options.server or [CLUSTRIO_SERVER_NAME, "redis-server"]
     rounds = options.rounds or (1 if options.quick else DEFAULT_ROUNDS)
     counts = (

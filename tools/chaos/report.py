@@ -77,13 +77,19 @@ def verdict_line(verdict: Verdict) -> str:
 def fault_rows(history: History, verdict: Verdict) -> list[tuple[str, ...]]:
     """Return a row for each fault, with the columns of FAULT_TABLE_HEADER."""
     rows: list[tuple[str, ...]] = []
+    failovers = {failover.start_ms: failover for failover in verdict.failovers}
     for effect in verdict.fault_effects:
         fault, lost, remedy = effect.fault, "none", ""
         label = describe_fault(
             fault if fault.has_happened else attrs.evolve(fault, note="didn't happen")
         )
         label += " (no failover)" if effect.caused_no_failover else ""
-        outage = f"{effect.outage_s:.1f} s" if effect.outage_s > MIN_GAP_MS / 1000 else "< 0.5 s"
+        if effect.outage_s > MIN_GAP_MS / 1000:
+            outage = f"{effect.outage_s:.1f} s"
+        elif fault.start_ms in failovers:
+            outage = f"{failovers[fault.start_ms].duration_s:.2f} s"
+        else:
+            outage = "< 0.5 s"
         if effect.lost_writes:
             judgment = (
                 f"{effect.forbidden_losses:,} NOT allowed" if effect.forbidden_losses else "allowed"

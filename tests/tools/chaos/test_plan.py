@@ -158,6 +158,7 @@ def test_node_timeout_option_never_shortens_faults(timeout_ms: int, fault_s: int
         make_parser().parse_args(["run", "outages", f"--node-timeout={timeout_ms}"])
     )
     assert (plan.node_timeout_ms, plan.faults[0].for_s) == (timeout_ms, fault_s)
+    assert plan.options["cluster-node-timeout"] == str(timeout_ms), "even on a busy machine"
 
 
 def test_unknown_chaos_plan_name_error_lists_available_plans() -> None:

@@ -27,13 +27,13 @@ from clustrio.tools.common.timeline.faults import Fault, pack_into_rows
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
 
 
-def failover_history() -> History:
+def failover_history(taken_over_ms: int = 2500) -> History:
     run_history = make_history(
         [
             write_op("<k>", 1, 900),
             write_op("<k>", 2, 950),
             *(probe_op(moment) for moment in range(100, 1000, 100)),
-            *(probe_op(moment, 3) for moment in range(2500, 4000, 100)),
+            *(probe_op(moment, 3) for moment in range(taken_over_ms, 4000, 100)),
         ],
         [final_read("<k>", [1])],
         [fault_span("kill", 1000, 3000)],
@@ -54,6 +54,8 @@ def test_chaos_text_report_shows_plan_faults_lost_writes_and_verdict() -> None:
     assert "fast failover" in text
     run_history.plan = evolve(run_history.plan, like_redis=True)
     assert "fails over like Redis" in text_report(run_history, check_history(run_history))
+    quick = failover_history(taken_over_ms=1200)
+    assert re.search(r"kill n1 +0.2\d s", text_report(quick, check_history(quick)))
 
 
 @pytest.mark.parametrize(
