@@ -36,9 +36,9 @@ class _Row:
         return f"{' / '.join(medians)} {self.unit}"
 
 
-def _cpu_row(command: str) -> _Row:
-    label = f"CPU per `{command}`, alone / in pipelines of 16"
-    return _Row(label, "commands", (command, f"{command} -P 16"), "cpu_us", "µs")
+def _cpu_row(label: str, workload: str) -> _Row:
+    """All of these rows come from one section, so that they can be compared with each other."""
+    return _Row(label, "settings", (f"{workload} -P 1", f"{workload} -P 16"), "cpu_us", "µs")
 
 
 def _failover_row(fault: str) -> _Row:
@@ -52,14 +52,9 @@ def _failover_row(fault: str) -> _Row:
 
 
 _ROWS: Final = (
-    *map(_cpu_row, ("GET", "SET")),
-    _Row(
-        "Both mixed, with 1 KB values, TLS, an ACL, an AOF and a replica",
-        "settings",
-        ("The production workload -P 1", "The production workload -P 16"),
-        "cpu_us",
-        "µs",
-    ),
+    _cpu_row("CPU per `GET`, alone / in pipelines of 16", "GET with the defaults"),
+    _cpu_row("The same for `SET`, with a replica", "SET with `min-replicas-to-write`"),
+    _cpu_row("Both, also with 1 KB values, TLS, an ACL and an AOF", "The production workload"),
     _Row(
         "Memory per key with a 64-byte value",
         "commands",

@@ -18,7 +18,7 @@ LINE_LIMITS: Final = {
     "server": 149_200,
     "shipped tools": 61_500,
     "tools/dev": 37_200,
-    "tests": 133_800,
+    "tests": 133_900,
 }
 MARKDOWN_WORD_LIMIT: Final = 121_600
 #: The first prefix that matches a path determines its part.
