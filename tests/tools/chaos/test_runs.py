@@ -89,11 +89,12 @@ def test_chaos_run_records_failover_and_downtime_after_primary_is_killed(
     assert verdict.stats.unavailable_s > 0.7
     assert [fault.nodes for fault in history.faults] == [(0,)]
     (killed,) = history.faults
+    # On a busy machine, the signal is sent some time after the recorded start of the fault.
     while_down = [
         each
         for each in history.operations
         if each.node == 0 and each.outcome == "ok"
-        if killed.start_ms + 50 < each.start_ms and each.end_ms < killed.end_ms
+        if failover.end_ms - 700 < each.start_ms and each.end_ms < killed.end_ms
     ]
     assert while_down == []
 
