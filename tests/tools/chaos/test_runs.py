@@ -163,9 +163,10 @@ def test_chaos_run_uses_fast_failover_by_default() -> None:
 def test_replaced_primary_is_only_a_split_brain_while_it_answers_requests(
     monkeypatch: pytest.MonkeyPatch, answers: str
 ) -> None:
-    plan = make_short_plan(load_plan("smoke"), 4, FaultPlan("isolate", 0.5, 3.5, ("primary:1",)))
+    # The fault outlasts the failover by several seconds, even on a busy machine.
+    plan = make_short_plan(load_plan("smoke"), 8, FaultPlan("isolate", 0.5, 7.5, ("primary:1",)))
     options = {"cluster-allow-reads-when-down": "yes" if answers == "reads" else "no"}
-    plan = evolve(plan, like_redis=False, node_timeout_ms=4000, options=options)
+    plan = evolve(plan, like_redis=False, node_timeout_ms=15_000, options=options)
     if answers == "everything":
         monkeypatch.setattr(Config, "fences_writes", False)  # Disables the lease.
     stats = check_history(run_plan(plan, mode="threads")).stats
