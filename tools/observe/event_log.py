@@ -415,6 +415,8 @@ class EventLog:
             return []
         events = []
         if node.replica_of is not None:
+            if epoch < self._nodes[node.replica_of].epoch:
+                return []  # A former primary made this claim before it became a replica.
             # The new primary hasn't reported its election yet, or doesn't send reports.
             self._won_epoch_by_node[node.number] = epoch
             events = self._on_became_primary(t, node, {"reason": "ELECTED"})

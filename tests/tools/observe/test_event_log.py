@@ -50,6 +50,17 @@ def test_event_log_reports_each_step_of_failover() -> None:
     assert not log.syncing_nodes
 
 
+def test_outdated_claim_of_a_former_primary_is_not_taken_for_an_election() -> None:
+    log = make_event_log()
+    log.handle_report(1, "id4", "ElectionWon", {"epoch": 7})
+    log.handle_report(1, "id4", "BecamePrimary", {"reason": "ELECTED", "former": "id1"})
+    log.handle_report(2, "id1", "BecameReplica", {"primary": "id4", "reason": "X"})
+    # A node that has never heard from node 4 accepts what node 1 had claimed after its restart.
+    taken: ReportFields = {"node_id": "id1", "slots": SHARD_SLOT_RANGES[0], "config_epoch": 1}
+    assert not log.handle_report(3, "id6", "SlotsTaken", taken)
+    assert (log.primary_of(1), log.is_unknowingly_replaced(4)) == (4, False)
+
+
 def test_event_log_failover_duration_ignores_earlier_cleared_suspicion() -> None:
     log = make_event_log()
     for start_ms in (0, 70_000):
