@@ -69,8 +69,9 @@ def with_decisive_partitions(plan: Plan) -> Plan:
     """
     plan = expand_random_faults(plan)
     faults = tuple(
-        evolve(fault, for_s=max(fault.for_s, REDIS_FAILOVER_MAX_S))
-        if fault.kind in ("isolate", "partition") and fault.for_s > NODE_TIMEOUT_MS / 1000
+        evolve(fault, for_s=REDIS_FAILOVER_MAX_S)
+        if fault.kind in ("isolate", "partition")
+        and NODE_TIMEOUT_MS / 1000 < (fault.for_s or 0) < REDIS_FAILOVER_MAX_S
         else fault
         for fault in plan.faults
     )
