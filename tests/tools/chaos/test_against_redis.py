@@ -3,7 +3,8 @@
 The checkers only compare a run with Clustrio's own guarantees. Here, Redis is the control.
 """
 
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
 from pathlib import Path
 
 import pytest
@@ -39,7 +40,8 @@ def run_once(plan: Plan, server: str | None, logs: Path) -> RunStats:
 def differences(plan: Plan, logs: Path) -> dict[str, str]:
     """Run a plan on both servers at the same time, and describe where Clustrio is worse."""
     servers = None, str(REDIS_8_8.directory / REDIS_8_8.program)
-    with ThreadPoolExecutor() as pool:
+    # The clients and relays of two runs would overload one interpreter, which looks like an outage.
+    with ProcessPoolExecutor(2, get_context("spawn")) as pool:
         ours, theirs = pool.map(run_once, (plan, plan), servers, (logs / "ours", logs / "redis"))
     lost = f"{ours.lost_writes} lost writes, and {theirs.lost_writes} on Redis"
     down = f"down for {ours.unavailable_s:.1f} s, and for {theirs.unavailable_s:.1f} s on Redis"
