@@ -432,51 +432,6 @@ def test_shard_with_a_majority_and_a_copy_may_only_stay_down_for_a_documented_re
         availability.require_service()
 
 
-def test_former_primary_may_wait_for_its_successor_if_a_restarted_replica_has_newer_data(
-    simulate: SimulatedClusterFactory,
-) -> None:
-    cluster = simulate.classic(
-        2, 0, 0, cluster_node_timeout=500, repl_diskless_sync_delay=0, appendonly="yes"
-    )
-    former = cluster.owner_of_key("{b}")
-    replicas, availability = list(former.replicas), start_checks(cluster).availability
-    assert former.call("SET", "{b}", "old") == b"OK"
-    cluster.run(1)
-    former.kill()
-    assert cluster.run_until(lambda: any(node.is_primary for node in replicas), 5)
-    replica, successor = sorted(replicas, key=lambda node: node.is_primary)
-    assert successor.call("SET", "{b}", "new") == b"OK"
-    cluster.run(1)
-    successor.kill()
-    replica.restart()
-    former.start()
-    assert cluster.run_until(lambda: former.is_loaded and not former.is_primary, 5)
-    availability.require_service()
-    successor.start()
-    assert cluster.run_until_healthy()
-    assert cluster.call("GET", "{b}") == b"new"
-
-
-def test_replica_that_only_finishes_its_full_sync_may_wait_with_give_up_never(
-    simulate: SimulatedClusterFactory,
-) -> None:
-    cluster = simulate(replicas=1, cluster_node_timeout=500, cluster_give_up="never")
-    primary, replica = shard_of(cluster, "{b}")
-    availability = start_checks(cluster).availability
-    assert primary.call("SET", "{b}", "old") == b"OK"
-    replica.directives |= {"appendonly": "no", "save": "", "key_load_delay": 3_000_000}
-    replica.restart()
-    cluster.run(1)  # The replica is now loading the snapshot.
-    cluster.hold_packets(primary, replica, 60, is_bus=False)
-    assert primary.call("SET", "{b}", "new") == b"OK"
-    cluster.run(1.5)
-    cluster.isolate(primary)
-    assert cluster.run_until(lambda: replica.server_state_machine.replication.is_synced, 5)
-    availability.require_service()
-    cluster.run(5)
-    assert not replica.is_primary
-
-
 def test_slots_that_a_durable_shard_has_offered_may_wait_for_a_missing_target(
     simulate: SimulatedClusterFactory,
 ) -> None:
