@@ -4,6 +4,8 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
+from attrs import evolve
+
 from clustrio.gossip.model.slot_record import SlotRecord
 from clustrio.node.migration.atomic.coordinator import SlotMigrationCoordinator
 from clustrio.node.migration.atomic.jobs import SlotMigrationJob
@@ -11,10 +13,12 @@ from clustrio.node.protocol_events import MigrationStepped, ProtocolEvent
 from clustrio.slots.hashing import key_slot
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.admin.rdb_reader import RdbFile
+from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
 from clustrio.tools.dev.sim.cluster.clients import PORT
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 from clustrio.tools.dev.sim.cluster.configuration import CLASSIC_CLUSTER_DIRECTIVES
 from clustrio.tools.dev.sim.cluster.history import Workload, linearizability_violations
+from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
 from clustrio.tools.dev.sim.cluster.system.disk import Disk
 
 from .conftest import SimulatedClusterFactory
@@ -304,3 +308,11 @@ def lose_target_during_handover(source: Node, target: Node) -> None:
     assert source.cluster.run(5, lambda: getattr(source.shard.latest_shard_record, "handover", 0))
     target.kill()
     source.cluster.run(2)
+
+
+def start_checks(cluster: Cluster) -> InvariantChecks:
+    settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
+    checks = InvariantChecks(cluster, evolve(settings, directives=cluster.directives))
+    checks.ledger.disk_by_node_id.update({node.node_id: node.disk for node in cluster.nodes})
+    checks.start()
+    return checks

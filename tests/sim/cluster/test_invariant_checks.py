@@ -4,7 +4,6 @@ from contextlib import nullcontext
 from typing import cast
 
 import pytest
-from attrs import evolve
 
 from clustrio.gossip.elections import eligibility
 from clustrio.gossip.model.reasons import NoElectionReason
@@ -37,17 +36,10 @@ from .steps import (
     lose_target_during_handover,
     migrate,
     shard_of,
+    start_checks,
     start_pair,
     stop,
 )
-
-
-def start_checks(cluster: Cluster) -> InvariantChecks:
-    settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
-    checks = InvariantChecks(cluster, evolve(settings, directives=cluster.directives))
-    checks.ledger.disk_by_node_id.update({node.node_id: node.disk for node in cluster.nodes})
-    checks.start()
-    return checks
 
 
 def start_owner_checks(cluster: Cluster) -> SlotOwnerChecks:

@@ -1,8 +1,7 @@
 """The availability check accepts the documented waits that protect a shard's newest data."""
 
 from .conftest import SimulatedClusterFactory
-from .steps import shard_of
-from .test_invariant_checks import start_checks
+from .steps import shard_of, start_checks
 
 
 def test_former_primary_may_wait_for_its_successor_if_a_restarted_replica_has_newer_data(
