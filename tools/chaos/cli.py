@@ -162,7 +162,7 @@ def _add_compare_arguments(comparison: argparse.ArgumentParser) -> None:
     comparison.add_argument(
         "--quick",
         action="store_true",
-        help=f"run one round and limit each plan to {QUICK_DURATION_S:g} s",
+        help=f"run one round and, by default, limit each plan to {QUICK_DURATION_S:g} s",
     )
     _add_result_file_options(comparison)
     _add_plan_override_options(comparison)

@@ -63,7 +63,7 @@ def lasting_differences(plan: Plan, logs: Path) -> list[str]:
     return list(found.values())
 
 
-def with_decisive_partitions(plan: Plan) -> Plan:
+def with_extended_partitions(plan: Plan) -> Plan:
     """Extend each partition that outlasts the node timeout, until Redis also fails over.
 
     Even with `like_redis`, an election starts without Redis' delay. If a partition heals during
@@ -88,7 +88,7 @@ def test_random_plan_costs_no_more_than_on_redis(plan_seed: int, tmp_path: Path)
     options = {**plan.options, "cluster-node-timeout": str(NODE_TIMEOUT_MS)}
     plan = evolve(plan, node_timeout_ms=NODE_TIMEOUT_MS, options=options)
     if found := lasting_differences(plan, tmp_path / "default"):
-        like_redis = evolve(with_decisive_partitions(plan), like_redis=True)
+        like_redis = evolve(with_extended_partitions(plan), like_redis=True)
         remaining = lasting_differences(like_redis, tmp_path / "like-redis")
         assert not remaining, f"see the logs and histories in {tmp_path}"
         pytest.xfail(f'{found}; see "What a quick failover can cost" in learn/failover.md')
