@@ -203,10 +203,28 @@ class Shard:
             self._persistence.aof_position_reader = None
             self._persist_log_incomplete_flag()
 
+    def try_record_lost_write(self) -> str:
+        """Record that the AOF is missing a write that this member may have acknowledged.
+
+        Return an error message if that can't be saved, and otherwise an empty string.
+        """
+        if self._storage.hard_state is None:
+            return ""
+        self._context.log.warning(
+            "Durable shard: the AOF has lost a write that this node may have acknowledged, so "
+            "the node won't vote until it has caught up with a primary."
+        )
+        self._store_log_incomplete_flag()
+        return self._cluster.nodes_conf.try_save()
+
+    def _store_log_incomplete_flag(self) -> None:
+        assert self._storage.hard_state is not None
+        self._storage.hard_state = evolve(self._storage.hard_state, is_log_incomplete=True)
+        self._storage.store_hard_state(self._storage.hard_state, self.shard_id, is_synced=False)
+
     def _persist_log_incomplete_flag(self) -> None:
-        if (hard_state := self._storage.hard_state) is not None:
-            self._storage.hard_state = evolve(hard_state, is_log_incomplete=True)
-            self._storage.store_hard_state(self._storage.hard_state, self.shard_id, is_synced=False)
+        if self._storage.hard_state is not None:
+            self._store_log_incomplete_flag()
             self._cluster.nodes_conf.save()
 
     def start(self) -> None:

@@ -88,7 +88,9 @@ class CommandLayout:
     def encode_trailer(self) -> bytes:
         """Return the trailer and the checksum line. An empty file stays empty, as in Redis."""
         self._checksum.add(self._trailer)
-        return self._trailer + self._checksum.add_line() if self._checksum.size_bytes else b""
+        if not self._checksum.size_bytes:
+            return b""
+        return self._trailer + self._checksum.add_closing_line()
 
 
 def _encode_restore_chunks(key: bytes, value: Any, expire_at_ms: int | None) -> Iterator[bytes]:

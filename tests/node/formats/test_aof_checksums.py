@@ -20,8 +20,7 @@ def chunk_size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 def file_of(*writes: bytes) -> bytes:
     checksum, data = RunningChecksum(), b""
     for write in writes:
-        checksum.add(write)
-        data += write + checksum.add_line()
+        data += b"".join(checksum.add_write([write]))
     return data
 
 
@@ -54,6 +53,7 @@ def test_torn_file_is_no_mismatch_even_if_a_value_contains_checksum_lines() -> N
     data = file_of(SET, encode_command([b"SET", b"backup", file_of(SET, SET)]))
     for size in range(len(data)):
         integrity, checksum, *_ = verify(data[:size])
-        is_whole = size in (0, len(file_of(SET)))
-        assert integrity is (Integrity.VERIFIED if is_whole else Integrity.UNVERIFIED_TAIL), size
-        assert verify(data[:size] + checksum.add_line()).integrity is Integrity.VERIFIED
+        tail = data[len(file_of(SET)) if size >= len(file_of(SET)) else 0 : size]
+        expected = Integrity.UNVERIFIED_TAIL if b"*" in tail else Integrity.VERIFIED
+        assert integrity is expected, size
+        assert verify(data[:size] + checksum.add_closing_line()).integrity is Integrity.VERIFIED

@@ -113,7 +113,7 @@ class ScriptedNode:
             aof = self.path.read_bytes()
             results.append((self.client.read_available(), self.replica.read_available(), aof))
             dirty = self.machine.keyspace.effects.dirty
-            counters = self.machine.replication.offset, self.files._incremental_file_bytes
+            counters = self.machine.replication.offset, self.files.incremental_file_bytes
             self.direct_passes += last_counters[:1] != [dirty] and last_counters[1:] == [counters]
             last_counters[:] = dirty, counters
             if (requests := next(remaining, None)) is None:

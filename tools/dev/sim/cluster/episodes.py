@@ -177,7 +177,7 @@ class FaultEpisodeRunner:
 
     def follow_advice(self) -> None:
         """Resume the shards that need an operator, and a planner that a manual change paused."""
-        resume_durable_shards(self._cluster, self.faults.refused_nodes)
+        resume_durable_shards(self._cluster)
         for node in self._cluster.nodes:
             if "ten minutes" in node.plan_state_and_reason[1]:
                 node.call("CLUSTER", "SHAPE", *self.faults.shape)

@@ -19,7 +19,6 @@ from .checks.all import InvariantChecks
 from .clients import Argument, SimCoroutine
 from .cluster import Cluster, Node
 from .data_loss_guard import DataLossGuard
-from .repairs import REPAIR_COMMAND, has_corrupt_aof, repair_aof
 from .swarm import ClusterKind, Settings
 from .system.disk import Disk
 from .system.world import FirewallAction, Process
@@ -63,8 +62,6 @@ class FaultInjector:
         #: The nodes that are down, and that the current episode will restart.
         self.nodes_awaiting_restart: list[Node] = []
         self._scheduled_restarts: list[Node] = []
-        #: The nodes that have refused to start with an AOF that a power failure had corrupted.
-        self.refused_nodes: set[Node] = set()
         #: The repairs that are overdue, or None unless repairs are being postponed.
         self._postponed_repairs: list[Callable[[], object]] | None = None
         #: The number of injected faults, by what the affected shard was doing.
@@ -192,11 +189,7 @@ class FaultInjector:
                 ):
                     code = node.process.exit_code
                     is_unreadable = node.disk in self._ledger.unreadable_disks
-                    if code and has_corrupt_aof(node) and node.has_logged(REPAIR_COMMAND):
-                        self.refused_nodes.add(node)
-                        if self.rng.random() < 0.5:  # Otherwise, only the supervisor reacts.
-                            repair_aof(node)
-                    elif code and not (is_unreadable or self._ledger.has_disk_fault(node)):
+                    if code and not (is_unreadable or self._ledger.has_disk_fault(node)):
                         self._checks.violation_reporter.fail_job(
                             "exit", f"{node} exited with code {code}"
                         )

@@ -366,12 +366,8 @@ class WriteLedger:
     def _check_loaded_writes(self, node: Node) -> None:
         for tag in TRACKED_TAGS:
             self._writes_at_last_inspection[node, tag] = set()
-        kept = set[bytes]()
-        if node.disk.corrupt_files and any("-corrupt/" in path for path in node.disk.files):
-            # The node syncs with its shard instead, but must have set aside every synced write.
-            kept = stored_writes.tokens_in_set_aside_files([node.disk])
         for tag, stored in self._expected_on_disk.pop(node.disk, {}).items():
-            if missing := stored - stored_writes.tokens_in_memory(node, tag) - kept:
+            if missing := stored - stored_writes.tokens_in_memory(node, tag):
                 text = f"{node} restarted without {self.describe_oldest_write(missing)}"
                 self._reporter.fail_job("lost write", text)
 
