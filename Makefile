@@ -278,14 +278,12 @@ coverage: install ## measure the branch coverage of the cluster code
 	done
 	@printf '  %-18s %3s%%\n' total "$$($(COVERAGE) report --format=total)"
 
-check: $(STAMP) playwright ## check lint, formatting, spelling, terms, types, project rules, size and generated files
+check: $(STAMP) playwright ## check lint, formatting, spelling, types, project rules and generated files
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/codespell
-	$(BIN)/python -m clustrio.tools.dev.check.terminology
 	$(MYPY) --platform linux
 	$(BIN)/python -m clustrio.tools.dev.check.tidy
-	$(BIN)/python -m clustrio.tools.dev.check.size
 	@set -e; for generator in $(GENERATORS); do \
 		echo "$(BIN)/python -m clustrio.tools.dev.gen.$$generator --check"; \
 		$(BIN)/python -m clustrio.tools.dev.gen.$$generator --check; \

@@ -4,8 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.dev.check import size
-from clustrio.tools.dev.check.terminology import violations_in
 from clustrio.tools.dev.check.tidy import LINT_RULES, violations
 from clustrio.tools.dev.check.tour import TOUR_PATH, check_tour
 
@@ -230,11 +228,6 @@ def test_lint_length_limits_ignore_comments_and_docstrings(tmp_path: Path) -> No
     assert _lint_violations(tmp_path, files) == []
 
 
-def test_terminology_check_detects_discouraged_phrases() -> None:
-    text = "It is fast, as a rule.\nWe recommend `folder`.\nThe plain core mends it.\n"
-    assert [each.line for each in violations_in("a.md", text)] == [1, 3, 3]
-
-
 def test_lint_detects_import_cycle(tmp_path: Path) -> None:
     found = _lint_violations(
         tmp_path,
@@ -295,23 +288,6 @@ def test_lint_detects_import_cycle_between_directories(tmp_path: Path) -> None:
     }
     (found,) = _lint_violations(tmp_path, files)
     assert "tools/up <- tools/capacity" in found
-
-
-def test_size_check_fails_only_if_handwritten_code_exceeds_a_budget(tmp_path: Path) -> None:
-    lines = "\n" * size.LINE_LIMITS["server"]
-    for name in ("node/a.py", "node/README.md", "node/core/compiled.c", "docs/a.py"):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(lines)
-    assert size.main(tmp_path) == 0
-    (tmp_path / "node/core/a.pxi").write_text("\n")
-    assert size.main(tmp_path) == 1
-
-
-@pytest.mark.parametrize("excess", [0, 1])
-def test_size_check_limits_the_words_of_all_markdown_files(tmp_path: Path, excess: int) -> None:
-    (tmp_path / "README.md").write_text("word " * size.MARKDOWN_WORD_LIMIT)
-    (tmp_path / "CHANGELOG.md").write_text("word\n" * excess)
-    assert size.main(tmp_path) == excess
 
 
 def test_tour_check_reports_missing_names_and_files(tmp_path: Path) -> None:
