@@ -10,7 +10,12 @@ and don't affect the exit code. Both come with a suggested fix.
 
 import argparse
 
-from ....slots.planner.shape import AWAITS_RESTORE_WARNING, SET_ASIDE_WARNING
+from ....slots.planner.shape import (
+    AWAITS_RESTORE_WARNING,
+    MIN_VOTERS,
+    SET_ASIDE_WARNING,
+    TOO_FEW_SHARDS_WARNING,
+)
 from ...observe.plans import ClusterPlanReply
 from ..advice import (
     find_crowded_primaries,
@@ -157,11 +162,13 @@ def _add_planner_problems(
         "start a spare node elsewhere, with which the cluster can rearrange its shards",
         f"or start a node for each shard, and add replicas: {more_replicas}",
     )
-    warnings += [
-        Problem("plan", text, hint=steps)
-        for text in plan.warnings
-        if text != AWAITS_RESTORE_WARNING and SET_ASIDE_WARNING not in text
-    ]
+    for text in plan.warnings:
+        if text == TOO_FEW_SHARDS_WARNING:
+            more_shards = cluster.hint_command_line("shape", "--shards", MIN_VOTERS)
+            hint = f"start the nodes for three shards, and add those shards: {more_shards}"
+            warnings.append(Problem("plan", text, hint=hint))
+        elif text != AWAITS_RESTORE_WARNING and SET_ASIDE_WARNING not in text:
+            warnings.append(Problem("plan", text, hint=steps))
 
 
 def _add_set_aside_problems(

@@ -18,8 +18,9 @@ from attrs import frozen
 from ....node.client.nodes import myself_line
 from ....slots.address import Address, is_loopback_host
 from ....slots.plan_create import CreatePlan, PlannedReplica, plan_create
+from ....slots.planner.shape import MIN_VOTERS
 from ....slots.slotset import SlotSet
-from ..advice import elects_within_shard
+from ..advice import is_durable_node
 from ..connection import Connection, close_all, parse_address
 from ..diagnosis import read_durable_shards
 from ..failures import ReplyError, UsageError
@@ -38,7 +39,6 @@ from ..topology import Cluster, read_cluster_nodes
 from ..waiting import wait_for_agreement, wait_while_pending
 
 #: With fewer primaries than this, the survivors of a failure don't form a majority.
-_MIN_PRIMARIES_FOR_FAILOVER = 3
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -91,9 +91,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             require_can_meet(other.connection, first.connection, first.connection.address)
         if len({node.node_id for node in nodes.values()}) < len(nodes):
             raise UsageError("two addresses lead to the same node ID: give each node once")
-        _print_plan(
-            plan, screen, elects_within_shard=all(map(elects_within_shard, connections.values()))
-        )
+        _print_plan(plan, screen, is_durable=all(map(is_durable_node, connections.values())))
         fields = _plan_to_json(plan)
         if options.dry_run:
             return CommandResult(True, {**fields, "dry_run": True, "created": False})
@@ -129,7 +127,7 @@ def _check_node_can_join(
     return require_empty(connection)
 
 
-def _print_plan(plan: CreatePlan, screen: CommandOutput, *, elects_within_shard: bool) -> None:
+def _print_plan(plan: CreatePlan, screen: CommandOutput, *, is_durable: bool) -> None:
     for primary in plan.primaries:
         address_text = str(primary.address)
         screen.print_result(
@@ -142,12 +140,9 @@ def _print_plan(plan: CreatePlan, screen: CommandOutput, *, elects_within_shard:
         screen.print_result(
             "some replicas share a zone or a host with their primary or each other", "yellow"
         )
-    # A shard that holds its own elections needs a third voter: either a second replica or a node
-    # from another shard.
-    has_voters = (
-        elects_within_shard and plan.replicas and len(plan.primaries) + len(plan.replicas) > 2
-    )
-    if len(plan.primaries) < _MIN_PRIMARIES_FOR_FAILOVER and not has_voters:
+    # A durable shard needs a third voter: either a second replica or a node from another shard.
+    has_voters = is_durable and plan.replicas and len(plan.primaries) + len(plan.replicas) > 2
+    if len(plan.primaries) < MIN_VOTERS and not has_voters:
         text = f"with {format_count(len(plan.primaries), 'primary')} there is no automatic failover"
         screen.print_result(text, "yellow")
 

@@ -15,7 +15,7 @@ from ....slots.plan_drain import plan_drain
 from ....slots.plan_moves import SlotMove
 from ....slots.planner.shape import MIN_VOTERS
 from ...discovery.node_names import NODE_FORMS
-from ..advice import elects_within_shard
+from ..advice import is_durable_node
 from ..diagnosis import maybe_read_cluster_plan, open_slots
 from ..failures import AdminError, ReplyError
 from ..joining import choose_primary_for_replica
@@ -143,7 +143,7 @@ def _plan_drain(
     show_moves(cluster, moves, screen)
     owners = {each.node_id for each in cluster.primaries if each.nodes_line.slots}
     remaining = (owners | {move.target_id for move in moves}) - {node.node_id}
-    if len(remaining) < MIN_VOTERS and not elects_within_shard(node.connection):
+    if len(remaining) < MIN_VOTERS and not is_durable_node(node.connection):
         screen.warn(f"with fewer than {MIN_VOTERS} primaries, there is no automatic failover")
     return moves
 

@@ -15,7 +15,7 @@ fullnameOverride: ""
 
 # The number of shards, and of replicas per shard. The cluster needs shards x (replicas + 1) pods.
 # You can change both with `helm upgrade` while the cluster keeps serving clients.
-# Automatic failover needs replicas and at least three pods, so shards=1 needs replicas=2.
+# Automatic failover needs replicas, and either three shards or durable=true.
 shards: 3
 replicas: 1
 # Additional pods that hold no data. A spare replaces a pod that is lost. With replicas=1, it also
