@@ -97,11 +97,13 @@ def test_missing_events_lists_events_that_no_simulation_run_triggered() -> None:
 @pytest.mark.parametrize("kind", [None, ClusterKind.CLASSIC, ClusterKind.MANAGED])
 def test_a_quarter_of_the_seeds_run_the_standard_cluster(kind: ClusterKind | None) -> None:
     settings = [settings_from_seed(seed, (), (), kind) for seed in range(100)]
-    standard = [
-        each
-        for each in settings
-        if each.uses_defaults
-        and (each.layout.node_count, each.layout.alternating_shapes) == (6, [(3, 1)])
-    ]
-    assert len(standard) == 25
+    for each in settings[3::4]:
+        assert each.uses_defaults
+        assert (each.layout.node_count, each.layout.alternating_shapes) == (6, [(3, 1)])
     assert {each.has_fast_failover for each in settings} == {True, False}
+
+
+def test_most_managed_clusters_start_with_enough_shards_for_an_election() -> None:
+    settings = [settings_from_seed(seed, (), (), ClusterKind.MANAGED) for seed in range(200)]
+    shapes = [each.layout.alternating_shapes[0] for each in settings]
+    assert sum(shards >= 3 and replicas > 0 for shards, replicas in shapes) > 100

@@ -203,8 +203,6 @@ class ElectionEpisodes:
         """A primary that is cut off, if possible with one replica, must stop in time."""
         cluster, rng, state = self._cluster, self._rng, primary.gossip_state
         side = [primary, *primary.replicas[1:2]]
-        if 2 * sum(node.node_id in state.voters for node in side) >= len(state.voters):
-            side = [primary]
         cut_s, lease_s = cluster.now, self._settings.lease_s
         cluster.isolate(*side)
         cluster.run(max(0, lease_s - 0.8))
