@@ -55,6 +55,9 @@ def test_planned_failover_to_a_lagging_replica_loses_no_write(
     options: dict[str, Any] = {"cluster_node_timeout": 2000, "repl_diskless_sync_delay": 0}
     if kind in ("command", "shutdown", "failback"):
         cluster = simulate.classic(1, 0, 0, shutdown_on_sigterm="failover", **options)
+    elif kind == "disk":
+        # A primary with a full disk can't save its vote, so two others are needed.
+        cluster = simulate(shards=3, replicas=1, **options)
     else:
         cluster = simulate(shards=2, replicas=1, spares=int(kind == "retire"), **options)
     primary = cluster.owner_of_key(_KEY)
