@@ -4,6 +4,7 @@ from contextlib import nullcontext
 from typing import cast
 
 import pytest
+from attrs import evolve
 
 from clustrio.gossip.elections import eligibility
 from clustrio.gossip.model.reasons import NoElectionReason
@@ -26,7 +27,7 @@ from clustrio.tools.dev.sim.cluster.faults import FaultInjector
 from clustrio.tools.dev.sim.cluster.load import ClientLoad
 from clustrio.tools.dev.sim.cluster.operators import _is_migration_complete
 from clustrio.tools.dev.sim.cluster.run import Run
-from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
+from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, Layout, settings_from_seed
 from clustrio.tools.dev.sim.common.verdict import NotConverged, Violation
 
 from .conftest import SimulatedClusterFactory
@@ -238,7 +239,8 @@ def test_shapes_are_declared_in_turn_although_an_earlier_declaration_was_overtak
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate(shards=1, replicas=2, cluster_node_timeout=500)
-    settings = settings_from_seed(2, (), (), ClusterKind.MANAGED)
+    layout = Layout(ClusterKind.MANAGED, 3, [(1, 2), (2, 1)])
+    settings = evolve(settings_from_seed(2, (), (), ClusterKind.MANAGED), layout=layout)
     faults = FaultInjector(cluster, settings, InvariantChecks(cluster, settings))
     faults.shape = (2, 1)
     episodes = ElectionEpisodes(cluster, settings, cast("ClientLoad", None), faults)
