@@ -21,6 +21,9 @@ class NodesConfPort(Protocol):
     def save(self) -> None:
         """Write nodes.conf, and sync it."""
 
+    def try_save(self) -> str:
+        """Write and sync nodes.conf, and return an error message or an empty string."""
+
 
 class RolePort(Protocol):
     """The addresses that this node can replicate from."""

@@ -272,12 +272,13 @@ def test_crash_after_a_torn_write_keeps_all_synced_writes(
     recorder.write(ROUNDS)
     node = recorder.node
     node.kill()
-    # The torn write has a complete value of zeros, which a single command has pushed.
+    # The second write keeps its command, but loses its closing line.
     (log,) = [data for path, data in node.disk.files.items() if is_increment(path)]
-    del log[log.index(bytes(1100)) + 1102 :]
+    del log[log.index(b"\nc\r\n") + 4 :]
     node.disk.files.get("/data/nodes.conf.position", bytearray()).clear()
     recorder.moments.clear()
-    del recorder.writes[2:]
+    # A durable member drops a write that has no position.
+    del recorder.writes[1 if mode == "durable" else 2 :]
     node.start()
     if mode == "durable":
         recover(recorder.cluster)

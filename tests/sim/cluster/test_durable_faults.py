@@ -3,7 +3,6 @@
 import pytest
 
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
-from clustrio.tools.dev.sim.cluster.repairs import repair_aof
 
 from .conftest import SimulatedClusterFactory
 from .steps import Traffic, assert_recovers_with_keys, durable, durable_info_field, shard_of
@@ -97,7 +96,6 @@ def test_durable_member_does_not_vote_if_power_loss_may_have_truncated_log(
     keys = cluster.write_keys(3)
     primary.kill()
     ahead.power_off()
-    repair_aof(ahead)  # The member must start, even if the end of its AOF is corrupt.
     # If the position file survived, it would reveal the missing writes.
     next(data for path, data in ahead.disk.files.items() if path.endswith(".position")).clear()
     ahead.start()
