@@ -4,7 +4,8 @@ Suppose A crashes, A1 replaces it within a second, and then A1 fails too. A rest
 replica of A1, but can't connect to it, so `eligibility` would make it wait for A1. Redis wouldn't
 have replaced A so soon, and A would be serving again. To avoid that outage, A may be elected if:
 
-1. A had crashed. A shutdown counts as a handover, after which A1's writes must not be rolled back.
+1. A had crashed or was cut off. A shutdown or a manual failover counts as a handover, after which
+   A1's writes must not be rolled back.
 2. A1 runs Clustrio, so that it saves the rolled-back writes in a set-aside file when it returns.
 3. A1 is still silent. Its FAIL flag doesn't prove that, because the flag outlasts a node's return.
 4. All working nodes run Clustrio, because other voters don't check the next rule.
@@ -20,6 +21,7 @@ from ..failure_detection import failure
 from ..model.nodes_conf import NEW_PRIMARIES_VAR
 from ..model.state import ClusterState, Node
 from ..model.turn import GossipTurn
+from . import no_failover_promises
 
 #: A primary is new for the node timeout, and at least this long.
 _NEW_PRIMARY_MIN_MS: Final = 5_000
@@ -37,8 +39,9 @@ def may_stand(turn: GossipTurn, successor: Node) -> bool:
 
 
 def record_new_primary(turn: GossipTurn, primary: Node, former: Node) -> None:
-    """Remember in nodes.conf that a primary is new, if it has replaced a failing one (rule 5)."""
-    if former.is_failing:
+    """Remember in nodes.conf that a primary is new, if it has replaced a failed one (rule 5)."""
+    # If the claim arrives late, the former primary has already returned, but our vote remains.
+    if former.is_failing or no_failover_promises.may_have_voted_to_replace(former):
         _save_new_primaries(turn, new_primary_ids(turn.state) | {primary.node_id})
 
 

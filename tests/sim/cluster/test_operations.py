@@ -49,6 +49,19 @@ def test_crashed_primary_serves_if_its_successor_does_not_return(
     assert serves_within(cluster, primary, 4)
 
 
+def test_primary_that_has_handed_over_waits_for_its_successor(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster, primary, replica = start(simulate, cluster_node_timeout=2000, appendonly="yes")
+    # The former primary can't authenticate, so it never gets its successor's writes.
+    assert primary.call("CONFIG", "SET", "masterauth", "wrong", "masteruser", "nobody") == b"OK"
+    assert replica.call("CLUSTER", "FAILOVER") == b"OK"
+    assert cluster.run_until(lambda: not primary.is_primary, 1)
+    assert replica.call("SET", KEY, "new") == b"OK"
+    replica.kill()
+    assert not cluster.run_until(lambda: primary.is_primary, 15)
+
+
 def test_voter_with_a_full_disk_refuses_its_vote_and_keeps_its_keys(
     simulate: SimulatedClusterFactory,
 ) -> None:
