@@ -43,6 +43,10 @@ nodes have the same node timeout and the same set of voters. Moving slots withou
 new epoch, so the primary asks again whenever the epoch increases. A voter that has seen the new
 owner's claim doesn't promise. After a restart, a voter only keeps the first condition of its
 promise, W.
+
+Only a voter that has promised is bound. If every voter refused to replace a primary that it can
+reach, a mixed cluster would be down for two node timeouts whenever a primary returns just after its
+FAIL: Redis and Valkey keep that flag, so only an election ends the outage sooner.
 """
 
 from typing import Final

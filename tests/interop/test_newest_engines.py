@@ -482,3 +482,23 @@ def test_planner_does_not_change_cluster_that_contains_redis_node(engine: Engine
         wait_for(lambda: pong_count() > count + 6)
         assert [node.info("cluster")["cluster_plan_steps"] for node in ours] == ["0", "0"]
         assert all(node.is_ok() and node.myself().slots for node in (*ours, theirs))
+
+
+@pytest.mark.nightly
+def test_election_ends_the_outage_if_a_clustrio_primary_returns_after_its_fail(
+    engine: Engine,
+) -> None:
+    """The other server keeps the FAIL flag, so the Clustrio voter must not refuse its vote."""
+    with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=4000) as nodes:
+        primary, our_voter, their_voter, replica = nodes
+        form_cluster([primary, our_voter, their_voter], [(replica, primary)])
+        primary.call("SET", "b", "value")
+        primary.wait_for_replicas()
+        replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
+        primary.pause()
+        wait_for(lambda: not their_voter.is_ok() and not replica.is_ok())
+        primary.resume()
+        primary.call("PING")
+        replica.call("CONFIG", "SET", "cluster-replica-no-failover", "no")
+        wait_for(their_voter.is_ok)
+        assert replica.role == "primary"
