@@ -12,7 +12,7 @@ from attrs import evolve
 
 from clustrio.tools.chaos.history import history_to_json_lines
 from clustrio.tools.chaos.plan import Plan
-from clustrio.tools.chaos.random_faults import expand_random_faults, plan_from_seed
+from clustrio.tools.chaos.random_faults import plan_from_seed
 from clustrio.tools.chaos.run import run_plan
 from clustrio.tools.chaos.verdict import RunStats, check_history
 
@@ -27,8 +27,6 @@ NOISE_WRITES = 5
 NOISE_S = 1.5
 #: A difference only counts if it appears in this many runs in a row.
 ROUNDS = 3
-#: Redis agrees on a failure within two node timeouts, waits for up to 1 s, and then holds a vote.
-REDIS_FAILOVER_MAX_S = 2 * NODE_TIMEOUT_MS / 1000 + 1.5
 
 
 def run_once(plan: Plan, server: str | None, logs: Path) -> RunStats:
@@ -63,23 +61,6 @@ def lasting_differences(plan: Plan, logs: Path) -> list[str]:
     return list(found.values())
 
 
-def with_extended_partitions(plan: Plan) -> Plan:
-    """Extend each partition that outlasts the node timeout, until Redis also fails over.
-
-    Even with `like_redis`, an election starts without Redis' delay. If a partition heals during
-    that delay, only Clustrio replaces the primary, and only Clustrio loses its last writes.
-    """
-    plan = expand_random_faults(plan)
-    faults = tuple(
-        evolve(fault, for_s=REDIS_FAILOVER_MAX_S)
-        if fault.kind in ("isolate", "partition")
-        and NODE_TIMEOUT_MS / 1000 < (fault.for_s or 0) < REDIS_FAILOVER_MAX_S
-        else fault
-        for fault in plan.faults
-    )
-    return evolve(plan, faults=faults)
-
-
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("plan_seed", range(1, 41))
 def test_random_plan_costs_no_more_than_on_redis(plan_seed: int, tmp_path: Path) -> None:
@@ -88,7 +69,7 @@ def test_random_plan_costs_no_more_than_on_redis(plan_seed: int, tmp_path: Path)
     options = {**plan.options, "cluster-node-timeout": str(NODE_TIMEOUT_MS)}
     plan = evolve(plan, node_timeout_ms=NODE_TIMEOUT_MS, options=options)
     if found := lasting_differences(plan, tmp_path / "default"):
-        like_redis = evolve(with_extended_partitions(plan), like_redis=True)
+        like_redis = evolve(plan, like_redis=True)
         remaining = lasting_differences(like_redis, tmp_path / "like-redis")
         assert not remaining, f"see the logs and histories in {tmp_path}"
         pytest.xfail(f'{found}; see "What a quick failover can cost" in learn/failover.md')
