@@ -117,6 +117,17 @@ def test_search_watches_only_key_prefixes_of_existing_indexes() -> None:
     assert not effects.watched_prefixes
 
 
+@pytest.mark.parametrize("in_same_pipeline", [False, True])
+def test_only_write_after_watch_aborts_exec_on_indexed_key(in_same_pipeline: bool) -> None:
+    node = node_without_effect_recording()
+    node.call("FT.CREATE", "i", "PREFIX", 1, "a:", "SCHEMA", "t", "TEXT")
+    write, watch = ("HSET", "a:1", "t", "word"), ("WATCH", "a:1")
+    for requests, expected in (([write, watch], []), ([watch, write], None)):
+        if not in_same_pipeline:
+            node.send(requests.pop(0))
+        assert node.send(*requests, ("MULTI",), ("EXEC",))[-1] == expected
+
+
 def test_ft_search_finds_documents_still_queued_for_indexing() -> None:
     node = node_without_effect_recording()
     node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "n", "NUMERIC")
