@@ -40,8 +40,8 @@ from ..values.streamids import StreamId
 
 command = command_group("stream")
 
-#: An ID that no entry has. At the end of an XDEL, it means that the entries were trimmed, which
-#: doesn't change `max-deleted-entry-id`.
+#: An ID that no entry has. At the end of a propagated XDEL, it means that the entries were trimmed,
+#: which doesn't change `max-deleted-entry-id`.
 _TRIMMED_MARKER: Final = b"0-00"
 
 #: The maximum size of all fields and values of an entry.
@@ -430,11 +430,23 @@ def xdel(call: Call) -> None:
     for index in range(2, call.arg_count):
         if stream.delete(parse_stream_id(call.arg(index))):
             deleted += 1
-    if call.is_option(call.arg_count - 1, _TRIMMED_MARKER):
-        stream.max_deleted_id = max_deleted_id
     call.reply_integer(deleted)
-    if deleted > 0:
-        call.record_change(stream, b"xdel", deleted)
+    if deleted == 0:
+        return
+    if call.is_option(call.arg_count - 1, _TRIMMED_MARKER):
+        if call.client.context.clock.is_replaying:
+            stream.max_deleted_id = max_deleted_id
+        else:
+            _propagate_without_trimmed_marker(call)
+    call.record_change(stream, b"xdel", deleted)
+
+
+def _propagate_without_trimmed_marker(call: Call) -> None:
+    """Propagate a client's XDEL whose last ID happens to be spelled like the marker."""
+    call.propagate_as(b"XDEL", call.arg_count - 1)
+    for index in range(1, call.arg_count - 1):
+        call.propagate_arg(call.arg(index))
+    call.propagate_literal(b"0-0")
 
 
 # --- reading ---------------------------------------------------------------------------------

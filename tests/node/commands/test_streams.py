@@ -4,6 +4,9 @@ propagated.
 
 import pytest
 
+from clustrio.node.dispatch.session import ClientKind
+from clustrio.node.persistence.replay import CommandReplayer
+
 from ...support.memory_node import START_MS, DecodedReply, Failure, MemoryNode
 
 INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
@@ -85,6 +88,30 @@ def test_xtrim_acked_deletes_only_acknowledged_entries(node: MemoryNode) -> None
     ]
     assert all_entry_ids(node) == ["2-0", "5-0", "6-0", "7-0"]
     assert node.call("XTRIM", "s", "MINID", "~", "7", "LIMIT", "1", "ACKED") == 0
+
+
+@pytest.mark.parametrize(
+    ("deletion", "max_deleted_id"),
+    [
+        ("XTRIM s MAXLEN 2 ACKED", b"0-0"),
+        ("XDEL s 2-0 0-00", b"2-0"),
+        ("XDEL s 2-0 0-00 0-00", b"2-0"),
+    ],
+)
+def test_only_trimming_keeps_max_deleted_id_on_primary_and_replica(
+    node: MemoryNode, deletion: str, max_deleted_id: bytes
+) -> None:
+    replica = MemoryNode()
+    for each in (node, replica):
+        fill_stream(each, 3)
+    assert node.call(*deletion.split()) == 1
+    replayer = replica.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
+    for request in node.take_propagated():
+        replayer.apply(request)
+    for each in (node, replica):
+        fields = each.call("XINFO", "STREAM", "s")
+        assert fields[:2] == [b"length", 2]
+        assert fields[fields.index(b"max-deleted-entry-id") + 1] == max_deleted_id
 
 
 def test_xtrim_acked_deletes_up_to_limit_within_a_node(node: MemoryNode) -> None:
