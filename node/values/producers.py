@@ -9,6 +9,7 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Any, Final
 
+from .numbers import INTEGER_MAXIMUM
 from .streamids import StreamId, split_stream_id
 
 IDMP_DEFAULT_DURATION_S: Final = 100
@@ -83,7 +84,7 @@ class IdempotentProducers:
     def add(self, producer: bytes, name: bytes, entry_id: StreamId) -> None:
         """Record a new entry, dropping the oldest name if the producer has too many."""
         self.store_ignoring_limits(producer, name, entry_id)
-        self.added_count += 1
+        self.added_count = min(self.added_count + 1, INTEGER_MAXIMUM)
         if len(names := self.entry_ids_by_producer[producer]) > self.ids_per_producer_max:
             self._remove_oldest(names)
 
@@ -94,7 +95,8 @@ class IdempotentProducers:
         known_id = self.maybe_find(
             args[idmp_index + 1], _idempotent_id_of(args, idmp_index, first), now_ms
         )
-        self.duplicate_count += known_id is not None
+        if known_id is not None:
+            self.duplicate_count = min(self.duplicate_count + 1, INTEGER_MAXIMUM)
         return known_id or 0
 
     def record_xadd(

@@ -7,6 +7,7 @@ from typing import Final
 
 from ...core import Consumer, ConsumerGroup, StreamValue
 from ...data.collection_limits import CollectionLimits
+from ...values.numbers import INTEGER_MAXIMUM
 from ...values.producers import IdempotentProducers, new_default_producers
 from ...values.streamids import (
     ID_PART_MAX,
@@ -79,8 +80,11 @@ def _read_stream_ids_and_counts(stream: StreamValue, type_number: int, cursor: C
     stream.last_id = last_id
 
 
-def _read_two_lengths(cursor: Cursor) -> tuple[int, int]:
-    return cursor.read_length(), cursor.read_length()
+def _read_two_counters(cursor: Cursor) -> tuple[int, int]:
+    counters = cursor.read_length(), cursor.read_length()
+    if max(counters) > INTEGER_MAXIMUM:
+        raise CorruptDataError(f"stream has a counter that is too large: {max(counters)}")
+    return counters
 
 
 def _read_counter_or_unknown(cursor: Cursor) -> int:
@@ -94,7 +98,7 @@ def _read_counter_or_unknown(cursor: Cursor) -> int:
 
 def _read_idempotent_producers(cursor: Cursor, stream: StreamValue) -> IncrementalRead[None]:
     """Read Redis 8.6's XADD deduplication state: limits, IDs per producer, and counters."""
-    producers = IdempotentProducers(*(yield from cursor.parse_when_available(_read_two_lengths)))
+    producers = IdempotentProducers(*(yield from cursor.parse_when_available(_read_two_counters)))
 
     def read_name(producer: bytes, cursor: Cursor) -> None:
         producers.store_ignoring_limits(producer, cursor.read_string(), _read_id(cursor))
@@ -104,7 +108,7 @@ def _read_idempotent_producers(cursor: Cursor, stream: StreamValue) -> Increment
             partial(read_name, (yield from cursor.read_string_of_any_length()))
         )
     producers.added_count, producers.duplicate_count = yield from cursor.parse_when_available(
-        _read_two_lengths
+        _read_two_counters
     )
     # Redis saves this section for every stream. Drop it if it only contains defaults, so that the
     # stream can be saved in the older format again.

@@ -1,6 +1,8 @@
 """Corrupt input must produce a clear error or a valid value, in bounded time and memory."""
 
+import itertools
 import tracemalloc
+from collections.abc import Callable
 from random import Random
 from time import perf_counter
 
@@ -19,6 +21,7 @@ from clustrio.node.formats.rdb import (
     decode_value_untrusted,
     encode_value,
 )
+from clustrio.node.formats.rdb.lengths import Cursor
 
 from ....support.fake_replicas import attach_replica
 from ....support.memory_node import (
@@ -235,3 +238,83 @@ def test_snapshot_truncated_at_any_length_is_rejected() -> None:
     for size in range(len(data)):
         with pytest.raises(CorruptSnapshotError, match=r"truncated"):
             load_snapshot(data[:size])
+
+
+#: Requests that report or change every counter and time of a stream.
+_STREAM_REQUESTS = (
+    "XINFO STREAM k",
+    "XINFO STREAM k FULL",
+    "XINFO GROUPS k",
+    "XINFO CONSUMERS k group",
+    "XPENDING k group IDLE 0 - + 9",
+    "XADD k IDMP producer name * f v",
+    "XADD k IDMP producer other * f v",
+    "XREADGROUP GROUP group me STREAMS k >",
+    "XREADGROUP GROUP group me STREAMS k 0",
+    "XREADGROUP GROUP group me CLAIM 0 STREAMS k >",
+    "XAUTOCLAIM k group other 0 0",
+    "XTRIM k MAXLEN 0",
+)
+_HASH_REQUESTS = ("HGETALL k", "HPTTL k FIELDS 2 a b", "HEXPIRETIME k FIELDS 2 a b", "HSET k a 2")
+#: For each type with numbers other than sizes: requests that create a value, and that use it.
+_REQUESTS_BY_TYPE = {
+    "stream": (
+        (
+            "XADD k IDMP producer name * f v",
+            "XADD k * f v",
+            "XGROUP CREATE k group 0",
+            "XREADGROUP GROUP group me COUNT 1 STREAMS k >",
+        ),
+        _STREAM_REQUESTS,
+    ),
+    "hash": (("HSETEX k EX 100 FIELDS 2 a 1 b " + "x" * 100,), _HASH_REQUESTS),
+    "array": (
+        ("ARINSERT k a 12 1.5",),
+        ("ARINFO k FULL", "ARLEN k", "ARNEXT k", "ARINSERT k b", "ARLASTITEMS k 9"),
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", _REQUESTS_BY_TYPE)
+@pytest.mark.parametrize("extreme", [0, 2**63 - 1, 2**63, 2**64 - 1])
+def test_value_restored_with_extreme_number_is_rejected_or_usable(
+    kind: str, extreme: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`test_corrupt_payloads.py` does the same for the types of modules."""
+    node = MemoryNode()
+    creating, using = _REQUESTS_BY_TYPE[kind]
+    node.send(*map(str.split, creating))
+    payload = node.call("DUMP", "k")
+    remaining = 0
+
+    def replace_one_number(read: Callable[[Cursor], int], number: int) -> Callable[[Cursor], int]:
+        def read_or_replace(cursor: Cursor) -> int:
+            nonlocal remaining
+            original = read(cursor)
+            remaining -= 1
+            return original if remaining else number
+
+        return read_or_replace
+
+    signed_extreme = int.from_bytes(extreme.to_bytes(8), signed=True)
+    read_length = replace_one_number(Cursor.read_length, extreme)
+    read_time = replace_one_number(Cursor.read_unix_time_ms, signed_extreme)
+    for position in itertools.count(1):
+        for request in using:
+            remaining = position
+            with monkeypatch.context() as patch:
+                patch.setattr(Cursor, "read_length", read_length)
+                patch.setattr(Cursor, "read_unix_time_ms", read_time)
+                reply = node.call("RESTORE", "k", 0, payload, "REPLACE")
+            if remaining > 0:
+                assert position > 3
+                return
+            if reply != "OK":
+                assert reply == Failure("ERR Bad data format")
+                break
+            # A bug would be logged, which fails the test.
+            node.send(request.split(), *map(str.split, using))
+            if node.call("EXISTS", "k"):
+                copy = node.call("DUMP", "k")
+                assert node.call("RESTORE", "k", 0, copy, "REPLACE") == "OK", (position, request)
