@@ -5,6 +5,7 @@ python -m pytest tests/differential/test_blocking.py --differential-steps 100000
 
 from collections import deque
 from contextlib import ExitStack
+from itertools import product
 from random import Random
 from typing import Final
 
@@ -187,3 +188,44 @@ def test_blocking_pops_transactions_and_scripts_match_redis(
             assert ours.control.call("DEBUG", "LOADAOF").value == b"OK"
             assert _read_data(ours.control) == expected
             assert "sync_full:1\\r" in str(ours.control.call("INFO", "stats"))
+
+
+#: The blocking requests that the templates above don't cover.
+_OTHER_BLOCKING_REQUESTS: Final = (
+    "XREAD BLOCK 0 STREAMS stream $",
+    "XREADGROUP GROUP group me BLOCK 0 STREAMS stream >",
+    "WAIT 1 0",
+    "WAITAOF 0 1 0",
+)
+
+
+def _replies_after_replicaof(server: ServerProcess, old: str, new: str) -> list[Reply]:
+    """Return the reply to each blocking request. Those that keep waiting get a timeout."""
+    pops = [template.replace(" T", " 0").replace(" E", " LEFT") for template in _BLOCKING_TEMPLATES]
+    requests = [*pops, *_OTHER_BLOCKING_REQUESTS]
+    if old != "NO ONE":
+        requests = [each for each in requests if not each.startswith("WAIT")]
+    with ExitStack() as stack:
+        control = stack.enter_context(client_of(server))
+        control.call("CONFIG", "SET", "replica-read-only", "no")
+        control.call("REPLICAOF", *old.split())
+        control.call("XGROUP", "CREATE", "stream", "group", "$", "MKSTREAM")
+        clients = [stack.enter_context(client_of(server)) for _ in requests]
+        ids = [client.call("CLIENT", "ID").number for client in clients]
+        for client, request in zip(clients, requests, strict=True):
+            client.send(*request.split())
+        all_blocked = b"\nblocked_clients:%d\r" % len(clients)
+        wait_for(lambda: all_blocked in control.call("INFO", "clients").text)
+        control.call("REPLICAOF", *new.split())
+        for client_id in ids:
+            control.call("CLIENT", "UNBLOCK", client_id)
+        return [client.read() for client in clients]
+
+
+def test_replicaof_unblocks_same_clients_as_redis() -> None:
+    # Nothing listens on these ports, so the servers keep their data.
+    primaries = ("NO ONE", "127.0.0.1 1", "127.0.0.1 2")
+    with start_clustrio() as ours, REDIS_8_8.start() as theirs:
+        for old, new in product(primaries, repeat=2):
+            expected = _replies_after_replicaof(theirs, old, new)
+            assert _replies_after_replicaof(ours, old, new) == expected, (old, new)
