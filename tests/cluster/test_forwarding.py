@@ -243,6 +243,39 @@ def test_forwarded_exec_aborts_if_watched_key_changed(
         assert client.call("GET", key) == bulk("5")
 
 
+@pytest.mark.parametrize("queued", ["", "PING", "GET a"])
+@pytest.mark.parametrize("between", ["", "HELLO 2", "HELLO 3", "AUTH default any"])
+@pytest.mark.parametrize("watches_again", [False, True])
+def test_forwarded_watch_applies_to_any_transaction_despite_connection_changes(
+    client: RawClient, cluster: LocalCluster, queued: str, between: str, watches_again: bool
+) -> None:
+    transaction = [[b"MULTI"], *parse_requests(queued), [b"EXEC"]]
+    client.pipeline([[b"WATCH", b"a"], *parse_requests(between)])
+    cluster.primary_of("a").call("SET", "a", 1)
+    if watches_again:
+        assert client.call("WATCH", "{a}other") == OK
+    assert client.pipeline(transaction)[-1].value is None
+    # EXEC has unwatched all keys.
+    cluster.primary_of("a").call("SET", "{a}other", 1)
+    assert client.call("WATCH", "a") == OK
+    assert len(client.pipeline(transaction)[-1].items) == len(transaction) - 2
+
+
+def test_forwarded_transaction_does_not_run_as_user_who_watched(
+    client: RawClient, cluster: LocalCluster
+) -> None:
+    owner = cluster.primary_of("a")
+    for node in cluster.nodes:
+        node.call("ACL", "SETUSER", "eve", "on", ">secret", "~*", "+@all")
+    try:
+        owner.call("ACL", "SETUSER", "eve", "-set")
+        client.pipeline(parse_requests("WATCH a\nAUTH eve secret\nMULTI\nSET a 1\nEXEC"))
+        assert owner.call("EXISTS", "a") == 0
+    finally:
+        for node in cluster.nodes:
+            node.call("ACL", "DELUSER", "eve")
+
+
 def test_forwarded_blpop_blocks_on_owner_of_key(client: RawClient, cluster: LocalCluster) -> None:
     for key in KEYS:
         client.send("BLPOP", key, 0)

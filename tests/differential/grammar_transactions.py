@@ -12,6 +12,7 @@ from .listening import CLIENT_PROTOCOLS, Move
 
 _KEYS: Final = (b"k1", b"k2", b"list", b"missing")
 _CLIENTS: Final = (0, 1, 2, 3)
+_FAILING_SCRIPT: Final = b"return redis.call('NOPE')"
 
 Args = tuple[bytes, ...]
 CommandGenerator = Callable[[Random], list[Args]]
@@ -27,6 +28,13 @@ def _draw_watch(random: Random) -> list[Args]:
 
 def _draw_unwatch(random: Random) -> list[Args]:
     return [random.choice(((b"UNWATCH",), (b"DISCARD",), (b"EXEC",), (b"WATCH",), (b"RESET",)))]
+
+
+def _draw_connection_change(random: Random) -> list[Args]:
+    if random.random() < 0.5:
+        return [(b"SELECT", random.choice((b"0", b"1")))]
+    # The reply to HELLO describes the server, so it can't be compared.
+    return [(b"CLIENT", b"REPLY", b"SKIP"), (b"HELLO", random.choice((b"2", b"3")))]
 
 
 def _draw_write(random: Random) -> list[Args]:
@@ -67,6 +75,7 @@ def _draw_read(random: Random) -> list[Args]:
                 (b"TYPE", key),
                 (b"EVAL", b"return {redis.call('EXISTS', KEYS[1]), 'x'}", b"1", key),
                 (b"PING",),
+                (b"ECHO", b"text"),
                 (b"HGETALL", b"missing"),
             )
         )
@@ -88,7 +97,7 @@ def _draw_edge_case(random: Random) -> list[Args]:
                 (b"OBJECT",),
                 (b"SELECT", b"99"),
                 (b"BLPOP", b"missing", b"0"),
-                (b"EVAL", b"return redis.call('NOPE')", b"0"),
+                (b"EVAL", _FAILING_SCRIPT, b"0"),
                 (b"EVALSHA", b"0" * 40, b"0"),
                 (b"UNWATCH",),
                 (b"CLIENT", b"REPLY", b"NOPE"),
@@ -108,6 +117,7 @@ def _draw_transaction(random: Random) -> list[Args]:
 _RULES: Final[tuple[tuple[int, CommandGenerator], ...]] = (
     (6, _draw_watch),
     (1, _draw_unwatch),
+    (1, _draw_connection_change),
     (6, _draw_write),
     (2, _draw_read),
     (1, _draw_edge_case),
@@ -115,6 +125,10 @@ _RULES: Final[tuple[tuple[int, CommandGenerator], ...]] = (
 )
 #: Outside a transaction, these commands would leave a client in MULTI or blocked.
 _ONLY_IN_TRANSACTION: Final = frozenset({b"MULTI", b"BLPOP"})
+#: These commands run on all nodes, or change the state of the connection.
+_NOT_IN_FORWARDED_TRANSACTION: Final = frozenset({b"FLUSHDB", b"SELECT", b"CLIENT"})
+#: In a cluster of three shards, these belong to the second and the third.
+_HASH_TAGS: Final = (b"{c}", b"{a}")
 
 
 def draw_transactions(random: Random, count: int) -> list[Move]:
@@ -127,4 +141,29 @@ def draw_transactions(random: Random, count: int) -> list[Move]:
         if len(commands) == 1 and commands[0][0] in _ONLY_IN_TRANSACTION:
             continue
         moves.append(Move(random.choice(_CLIENTS), tuple(commands)))
+    return moves
+
+
+def _can_be_forwarded(args: Args, *, is_in_transaction: bool) -> bool:
+    if args[0] == b"SWAPDB":
+        return False  # A cluster doesn't support it.
+    if args[0] == b"FLUSHALL":
+        return False  # With `--one-slot`, it only flushes the selected database.
+    if _FAILING_SCRIPT in args:
+        return False  # The error contains the script's digest, which `--one-slot` changes.
+    return not (is_in_transaction and args[0] in _NOT_IN_FORWARDED_TRANSACTION)
+
+
+def draw_forwardable_transactions(random: Random, count: int) -> list[Move]:
+    """Draw moves whose keys share a slot, without the commands that forwarding limits."""
+    tag = random.choice(_HASH_TAGS)
+    moves: list[Move] = []
+    for move in draw_transactions(random, count):
+        is_in_transaction = move.commands[0] == (b"MULTI",)
+        commands = [
+            tuple(tag + arg if arg in _KEYS else arg for arg in args)
+            for args in move.commands
+            if _can_be_forwarded(args, is_in_transaction=is_in_transaction)
+        ]
+        moves.append(Move(move.client, tuple(commands)))
     return moves

@@ -132,6 +132,8 @@ def compare_moves(pair: ServerPair, moves: Sequence[Move]) -> str | None:
     for client in pair.reset(protocol=2):
         with client:
             client.call("CONFIG", "SET", "notify-keyspace-events", "")
+            # With `clustrio proxy --one-slot`, FLUSHALL has only flushed database 0.
+            client.pipeline([[b"SELECT", b"1"], [b"FLUSHDB"]])
     groups: list[ClientGroup] = []
     clients: list[RawClient] = []
     for server in pair.servers:

@@ -15,7 +15,7 @@ from clustrio.tools.local.node import Node
 
 from ..support.generation.requests import Step
 from ..support.raw import CLOSED, TIMED_OUT, RawClient, Reply
-from ..support.servers import ServerProcess, client_of
+from ..support.servers import ListeningPort, ServerProcess, client_of
 from .dataset import dump_dataset
 from .shrink import shrink
 
@@ -82,7 +82,7 @@ class _KeyspaceEventRecorder:
     elements that they added, modified or removed, rather than one per call.
     """
 
-    def __init__(self, server: ServerProcess | Node) -> None:
+    def __init__(self, server: ServerProcess | Node | ListeningPort) -> None:
         self._client = client_of(server)
         self._client.call("CONFIG", "SET", "notify-keyspace-events", "AEn")
         self._changes = _count_changes(self._client)
@@ -125,7 +125,11 @@ class ServerPair:
     compares_events = False
 
     def __init__(
-        self, ours: ServerProcess | Node, theirs: ServerProcess, *, compares_events: bool = False
+        self,
+        ours: ServerProcess | Node | ListeningPort,
+        theirs: ServerProcess,
+        *,
+        compares_events: bool = False,
     ) -> None:
         self.servers = (ours, theirs)
         #: Whether keyspace events are compared too.

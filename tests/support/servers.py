@@ -9,6 +9,8 @@ import shutil
 from collections.abc import Sequence
 from typing import Final
 
+from attrs import frozen
+
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import (
     CLUSTRIO_SERVER_COMMAND,
@@ -20,6 +22,7 @@ from clustrio.tools.local.server_process import (
 from .raw import RawClient
 
 __all__ = [
+    "ListeningPort",
     "ServerProcess",
     "StartError",
     "client_of",
@@ -48,7 +51,14 @@ def start_redis(*arguments: str) -> ServerProcess:
     return ServerProcess(REDIS_SERVER_COMMAND, arguments, name="redis-server")
 
 
-def client_of(server: ServerProcess | Node, protocol: int = 2) -> RawClient:
+@frozen
+class ListeningPort:
+    """A server of which only the port is known, such as a proxy."""
+
+    port: int
+
+
+def client_of(server: ServerProcess | Node | ListeningPort, protocol: int = 2) -> RawClient:
     """Connect to a server."""
     client = RawClient("127.0.0.1", server.port)
     if protocol != 2:
