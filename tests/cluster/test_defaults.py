@@ -71,13 +71,13 @@ def cluster_command(*args: object) -> Result:
 
 @contextmanager
 def documented_cluster(
-    directory: Path, directive: str, primaries: int, replicas: int
+    directory: Path, directives: str, primaries: int, replicas: int
 ) -> Iterator[list[Server]]:
     found = re.search(r"^# node\.conf\n[^`]+", DOCS_PAGE.read_text(encoding="utf-8"), re.MULTILINE)
     assert found is not None
     conf = directory / "node.conf"
     text = found[0].replace("CHANGE-ME-TO-RANDOM-TEXT", "a-secret-that-was-changed")
-    conf.write_text(f"{text}cluster-node-timeout {NODE_TIMEOUT_MS}\n{directive}\n")
+    conf.write_text(f"{text}{directives}\n")
     with ExitStack() as stack:
         servers = []
         for _ in range(primaries * (1 + replicas)):
@@ -94,6 +94,12 @@ def documented_cluster(
 def connect(server: Server, *, is_cluster_aware: bool) -> redis.Redis | redis.RedisCluster:
     kind = redis.RedisCluster if is_cluster_aware else redis.Redis
     return kind(host=HOST, port=server.port, password=PASSWORD, socket_timeout=60)
+
+
+def test_documented_config_only_gets_advice_to_use_several_machines(tmp_path: Path) -> None:
+    with documented_cluster(tmp_path, "", primaries=3, replicas=1) as servers:
+        report = cluster_command("check", servers[0].address, "--json").assert_exit_code().document
+    assert [warning["kind"] for warning in report["warnings"]] == ["one-machine"]
 
 
 @pytest.mark.ci_cases("plain", "durable")
@@ -122,7 +128,8 @@ def test_default_config_cluster_keeps_data_across_failover_and_restart(
     def wait_until_in_order() -> None:
         wait_for(lambda: cluster_command("check", servers[-1].address).code == 0)
 
-    with documented_cluster(tmp_path, directive, primaries, replicas) as servers:
+    directives = f"cluster-node-timeout {NODE_TIMEOUT_MS}\n{directive}"
+    with documented_cluster(tmp_path, directives, primaries, replicas) as servers:
         first = servers[0]
         shards = (
             cluster_command("check", first.address, "--json").assert_exit_code().document["durable"]

@@ -1,11 +1,14 @@
-"""Tests of the server's systemd notifications, which `tools/deploy/clustrio.service` relies on."""
+"""Tests of what `tools/deploy/clustrio@.service` relies on: notifications, and the installation."""
 
+import re
 import socket
+import subprocess
 import tempfile
 from pathlib import Path
 
 import pytest
 
+from ..support.platforms import IS_LINUX
 from ..support.raw import simple
 from ..support.servers import client_of, start_clustrio
 
@@ -33,3 +36,15 @@ def test_supervised_server_runs_if_notify_socket_is_missing(
     monkeypatch.setenv("NOTIFY_SOCKET", "/nowhere/notify")
     with start_clustrio("--supervised", "systemd") as server, client_of(server) as client:
         assert client.call("PING") == simple("PONG")
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="uses GNU ln")
+def test_documented_upgrade_replaces_the_documented_installation(tmp_path: Path) -> None:
+    guides = Path(__file__).resolve().parents[2] / "docs/pages/operate"
+    (tmp_path / "opt").mkdir()
+    for page, version in (("deploy.md", "0.1.0"), ("upgrades.md", "0.2.0")):
+        text = (guides / page).read_text(encoding="utf-8")
+        for command in re.findall(r"^\$ (python3 -m venv .*|ln .* /opt/clustrio)$", text, re.M):
+            local = command.replace("python3 -m venv", "mkdir").replace("/opt", f"{tmp_path}/opt")
+            subprocess.run(local.split(), check=True)
+        assert (tmp_path / "opt/clustrio").resolve().name == f"clustrio-{version}"
