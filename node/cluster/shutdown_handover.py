@@ -65,7 +65,8 @@ class ShutdownHandover:
             return False
         for peer in current:
             if (node_id := self._replica_id(peer)) is not None:
-                self._context.log.notice(f"Asking replica {node_id} to take over.")
+                replica = self._cluster.describe_node(node_id)
+                self._context.log.notice(f"Asking replica {replica} to take over.")
                 args = (b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", node_id.encode())
                 self._replication.append_to_stream(encode_command(args))
                 self._chosen_replica, self._replica_last_seen_ms = peer, now_ms

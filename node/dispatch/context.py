@@ -40,6 +40,9 @@ class Log(Protocol):
     def warning(self, text: str) -> None:
         """Log a problem that requires an operator's attention."""
 
+    def recurring_warning(self, text: str) -> None:
+        """Log a problem that every retry runs into. The same text appears once a minute."""
+
     def exception(self, text: str, failure: BaseException) -> None:
         """Log an unexpected exception with its traceback."""
 

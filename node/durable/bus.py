@@ -138,7 +138,8 @@ class ShardBus:
             log.verbose(f"Ignoring a message from node {sender} that needs a replication link")
         elif newest_term > promised_term + MAX_EPOCH_INCREASE:
             # Once the maximum term was reached, no further election would be possible.
-            log.warning(f"Ignoring a message with an implausible term from node {sender}")
+            node = self._cluster.describe_node(sender)
+            log.recurring_warning(f"Ignoring a message with an implausible term from node {node}")
         elif isinstance(message, WitnessWanted):
             if self._context.config.cluster_durable_witness and not shard.is_stopping:
                 self.send(sender, WitnessOffered(), shard_id)

@@ -211,14 +211,16 @@ class ShardMembers:
             return is_member and self._advance_member_removal(node_id)
         if is_member:
             return False
-        rejection_reason = self._change_membership(AddMember(node_id), f"{node_id} is a member")
+        text = f"{self._cluster.describe_node(node_id)} is a member"
+        rejection_reason = self._change_membership(AddMember(node_id), text)
         # The witness itself may have become a replica.
         if rejection_reason == DISMISS_WITNESS_FIRST_ERROR or node_id in config.voters:
             rejection_reason = self._change_membership(SetWitness(None), "the witness was removed")
         return rejection_reason is None
 
     def _remove_member(self, node_id: NodeId) -> str | None:
-        return self._change_membership(RemoveMember(node_id), f"{node_id} is no longer a member")
+        text = f"{self._cluster.describe_node(node_id)} is no longer a member"
+        return self._change_membership(RemoveMember(node_id), text)
 
     def _advance_member_removal(self, node_id: NodeId) -> bool:
         """Take the next step toward removing a member. Return whether a change was made."""
@@ -263,7 +265,8 @@ class ShardMembers:
 
         nodes.sort(key=cost)
         if best := next((node.node_id for node in nodes if node.node_id in offers), None):
-            if self._change_membership(SetWitness(best), f"{best} is now the witness") is None:
+            text = f"{self._cluster.describe_node(best)} is now the witness"
+            if self._change_membership(SetWitness(best), text) is None:
                 offers.clear()
         elif is_urgent or self._tick_count >= self._next_witness_request_tick:
             self._next_witness_request_tick = self._tick_count + _WITNESS_REQUEST_INTERVAL_TICKS

@@ -48,6 +48,9 @@ class ClusterPort(Protocol):
     def run_command(self, request: Request) -> CommandResult:
         """Run a command in the gossip core."""
 
+    def describe_node(self, node_id: NodeId) -> str:
+        """Return a node's ID with its name or address, for a log message."""
+
     def update_health_if_changed(self) -> None:
         """Start or stop serving requests, if the state of the shard requires it."""
 

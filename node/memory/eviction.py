@@ -37,7 +37,6 @@ from .writer_queue import WriterQueue
 
 #: Keys evicted between two reads of the clock.
 _EVICTION_BATCH_SIZE: Final = 32
-_WARNING_INTERVAL_MS: Final = 60_000
 #: For the adaptive policy: the minimum sample size, the memory for ghost entries per key, and their
 #: maximum fraction of the limit.
 _ADAPTIVE_POLICY_MIN_SAMPLES: Final = 8
@@ -58,7 +57,7 @@ class Eviction:
         self._gate = gate
         self._memory_limit = limit
         self.policy = EvictionPolicy.NOEVICTION
-        self._next_overhead_check_ms = self._next_warning_ms = 0
+        self._next_overhead_check_ms = 0
         gate.system_out_of_memory_check = self._evict_or_reject_command
         self._chore = context.chores.add(
             "eviction",
@@ -200,13 +199,11 @@ class Eviction:
         """Return whether the process is out of memory in a way that eviction can't fix."""
         if can_allocate_pages():
             return self._memory_limit.is_far_above_maxmemory and not self._is_suspended
-        if self._context.clock.monotonic_ms >= self._next_warning_ms:
-            self._next_warning_ms = self._context.clock.monotonic_ms + _WARNING_INTERVAL_MS
-            self._context.log.warning(
-                "The operating system cannot allocate more memory, so writes are rejected. Delete "
-                "keys, set a lower maxmemory, or raise the limits of the process (ulimit -v, "
-                "ulimit -d)."
-            )
+        self._context.log.recurring_warning(
+            "The operating system cannot allocate more memory, so writes are rejected. Delete "
+            "keys, set a lower maxmemory, or raise the limits of the process (ulimit -v, "
+            "ulimit -d)."
+        )
         return True
 
     @property

@@ -35,7 +35,6 @@ IDLE_TLS_CONNECTION_BYTES: Final = 48 << 10
 _CLIENT_EVICTION_TARGET_BYTES: Final = LOGIN_BUFFER_BUDGET_BYTES * 3 // 4
 #: Without a limit, unread replies would fill megabytes of kernel memory for each connection.
 UNAUTHENTICATED_REPLIES_MAX_BYTES: Final = 64 << 10
-_WARNING_INTERVAL_MS: Final = 60_000
 _PENDING_TLS_LIMIT_MIN: Final = 512
 _MAXMEMORY_BYTES_PER_TLS_PEER: Final = 512 << 10
 
@@ -65,7 +64,6 @@ class PortPendingLogins:
         #: The subset that uses TLS, in the same order.
         self._tls_sessions: dict[Session, None] = {}
         self._buffer_bytes = 0
-        self._next_warning_ms = 0
         self._timer = context.timers.add("logins", self.check, self._next_timeout_ms)
 
     @property
@@ -152,14 +150,11 @@ class PortPendingLogins:
             self._disconnect(session)
             if self._buffer_bytes <= _CLIENT_EVICTION_TARGET_BYTES:
                 break
-        now_ms = self._context.clock.monotonic_ms
-        if now_ms >= self._next_warning_ms:
-            self._next_warning_ms = now_ms + _WARNING_INTERVAL_MS
-            clients = "HTTP clients" if self._is_http else "clients"
-            self._context.log.warning(
-                f"Unauthenticated {clients} use more than {LOGIN_BUFFER_BUDGET_BYTES >> 20} MB, so "
-                "the largest are being disconnected. Check who can reach this port."
-            )
+        clients = "HTTP clients" if self._is_http else "clients"
+        self._context.log.recurring_warning(
+            f"Unauthenticated {clients} use more than {LOGIN_BUFFER_BUDGET_BYTES >> 20} MB, so "
+            "the largest are being disconnected. Check who can reach this port."
+        )
 
     def _is_no_longer_pending(self, session: Session) -> bool:
         return session.id not in self._clients.sessions or not session.awaits_login

@@ -96,7 +96,7 @@ class AutoMaxmemory:
                 return
             self._config.set([("maxmemory", "auto")])
         except (OSError, CommandError) as failure:
-            self._log.warning(f"maxmemory auto stays at {old_bytes // _MB} MB: {failure}")
+            self._log.recurring_warning(f"maxmemory auto stays at {old_bytes // _MB} MB: {failure}")
         else:
             self._log.notice(f"maxmemory auto is now {self._config.maxmemory // _MB} MB")
 

@@ -58,7 +58,7 @@ def test_replica_does_not_sync_from_other_server_at_primary_address(redis: int) 
         (primary.directory / "nodes.conf").unlink()
         primary.restart()
         wait_for_sync_refusal(replica, "has taken the address")
-        # The replica checks again every second, but only warns once.
+        # The replica checks again every second, but only warns once a minute.
         uptime_s = int(replica.info("server")["uptime_in_seconds"])
         wait_for(lambda: int(replica.info("server")["uptime_in_seconds"]) > uptime_s + 2)
         (warning,) = (line for line in replica.log().splitlines() if "taken the address" in line)

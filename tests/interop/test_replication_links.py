@@ -328,7 +328,7 @@ def test_replication_works_over_tls_and_tls_port_rejects_plaintext(
         primary.call("SET", "more", "1")
         assert_in_sync(replica, primary)
         # A replica without TLS can't replicate from the TLS port.
-        replica.call("CONFIG", "SET", "tls-replication", "no")
+        replica.call("CONFIG", "SET", "tls-replication", "no", "loglevel", "verbose")
         replica.call("REPLICAOF", "NO", "ONE")
         replica.call("REPLICAOF", "127.0.0.1", reserved_ports[0].port)
         attempts = replica_server.log().count("Connecting to MASTER")

@@ -106,7 +106,7 @@ class _RaisingLog:
     def debug(self, text: str) -> None:
         self.lines.append(text)
 
-    verbose = notice = warning = debug
+    verbose = notice = warning = recurring_warning = debug
 
     def exception(self, text: str, failure: BaseException) -> None:
         raise AssertionError(text) from failure

@@ -16,7 +16,6 @@ from .snapshots import temporary_spill_path
 
 #: A file is only freed once it has been read completely, so a long queue uses several files.
 _FILE_MAX_BYTES: Final = 64 * 1024 * 1024
-_WARN_EVERY_MS: Final = 30_000
 
 
 class _SpillFile:
@@ -46,7 +45,6 @@ class SpillFiles:
         #: A weak reference to the current file. Only the functions that read its blocks keep it
         #: alive.
         self._current_file_weakref: Callable[[], _SpillFile | None] = lambda: None
-        self._last_warning_ms = 0
 
     def __call__(self, block: bytes) -> Callable[[], bytes] | None:
         file = self._current_file_weakref()
@@ -58,7 +56,11 @@ class SpillFiles:
             self._disk.write_all(file.descriptor, block)
         except OSError as failure:
             self._current_file_weakref = lambda: None
-            self._log_spill_failure(failure)
+            self._machine.log.recurring_warning(
+                f"Cannot write a temporary file: {failure.strerror}. Data that is buffered for a "
+                "snapshot or a replica stays in memory, even above maxmemory, until there is "
+                "free space in `dir`."
+            )
             return None
         file.size_bytes += len(block)
         return partial(file.read, file.size_bytes - len(block), len(block))
@@ -70,13 +72,3 @@ class SpillFiles:
         self._disk.unlink(path)
         self._current_file_weakref = weakref.ref(file)
         return file
-
-    def _log_spill_failure(self, failure: OSError) -> None:
-        now_ms = self._machine.clock.now_ms
-        if abs(now_ms - self._last_warning_ms) > _WARN_EVERY_MS:
-            self._last_warning_ms = now_ms
-            self._machine.log.warning(
-                f"Cannot write a temporary file: {failure.strerror}. Data that is buffered for a "
-                "snapshot or a replica stays in memory, even above maxmemory, until there is "
-                "free space in `dir`."
-            )

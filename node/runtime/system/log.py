@@ -15,6 +15,7 @@ from .clock import unix_time_us
 
 LEVELS: Final = ("debug", "verbose", "notice", "warning", "nothing")
 _LEVEL_MARKS: Final = {"debug": ".", "verbose": "-", "notice": "*", "warning": "#"}
+_RECURRING_WARNING_INTERVAL_S: Final = 60
 
 
 class RedisLog:
@@ -25,6 +26,8 @@ class RedisLog:
         self.level = level
         #: C, M, S or X; set by the server.
         self.role = "C"
+        #: For each recent recurring warning, when it may be logged again.
+        self._muted_until_s: dict[str, float] = {}
 
     def write(self, level: str, text: str) -> None:
         """Write a line, if its level is enabled."""
@@ -65,6 +68,17 @@ class RedisLog:
     def warning(self, text: str) -> None:
         """Log a problem that operators must see."""
         self.write("warning", text)
+
+    def recurring_warning(self, text: str) -> None:
+        """Log a problem that every retry runs into. The same text appears once a minute."""
+        now_s = clocks.monotonic()
+        if now_s < self._muted_until_s.get(text, now_s):
+            return
+        self._muted_until_s = {
+            muted: until_s for muted, until_s in self._muted_until_s.items() if now_s < until_s
+        }
+        self._muted_until_s[text] = now_s + _RECURRING_WARNING_INTERVAL_S
+        self.warning(text)
 
     def exception(self, text: str, failure: BaseException) -> None:
         """Log an unexpected exception with its traceback."""

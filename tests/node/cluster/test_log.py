@@ -40,6 +40,8 @@ class RecordingLog:
     def warning(self, text: str) -> None:
         self.lines.append(("warning", text))
 
+    recurring_warning = warning
+
     def exception(self, text: str, failure: BaseException) -> None:
         raise failure
 
@@ -49,7 +51,7 @@ class RecordingLog:
     [
         (
             lambda me: events.NodeReported(UNKNOWN_NODE_ID, by=me),
-            ("verbose", "Node {me} (left) reported node {gone} () as not reachable."),
+            ("verbose", "Node {me} (left) reported node {gone} as not reachable."),
         ),
         (
             lambda me: events.NodeFailed(me, FailureSource.QUORUM),
@@ -68,6 +70,13 @@ class RecordingLog:
             (
                 "notice",
                 "Failover auth denied to {me} (left): this node has already voted in this epoch",
+            ),
+        ),
+        (
+            lambda me: events.VoteRefused(me, VoteRefusal.NOT_A_VOTER),
+            (
+                "verbose",
+                "Failover auth denied to {me} (left): this node has no slots, so it cannot vote",
             ),
         ),
         (

@@ -6,6 +6,7 @@ import contextlib
 import socket
 from time import monotonic, sleep
 
+import psutil
 import pytest
 
 from clustrio.gossip.protocol.limits import BUS_PORT_OFFSET
@@ -22,7 +23,7 @@ OBSERVATION_TIME_S = 2.0
 
 
 @pytest.mark.skipif(not IS_LINUX, reason="changes the limits of another process")
-def test_too_many_open_files_is_logged_at_most_once_per_second() -> None:
+def test_too_many_open_files_is_logged_at_most_once_per_minute() -> None:
     with (
         start_clustrio() as server,
         client_of(server) as client,
@@ -36,7 +37,7 @@ def test_too_many_open_files_is_logged_at_most_once_per_second() -> None:
                 assert client.call("PING") == simple("PONG")
                 sleep(0.05)
             warning_count = server.log().count("Too many open files")
-            assert 1 <= warning_count <= monotonic() - started + 1
+            assert 1 <= warning_count <= (monotonic() - started) / 60 + 1
         connections.close()
         with client_of(server) as late:
             assert late.call("PING") == simple("PONG")
@@ -79,13 +80,11 @@ def test_commands_that_import_modules_work_without_free_descriptors() -> None:
         for _ in range(20):
             connections.enter_context(server.connect())
 
-        def wait_for_failed_accept() -> None:
-            count = server.log().count("Too many open files")
-            wait_for(lambda: server.log().count("Too many open files") > count)
-
-        wait_for_failed_accept()
+        wait_for(lambda: "Too many open files" in server.log())
         assert client.call("EVAL", "return redis.call('PING')", 0) == simple("PONG")
-        wait_for_failed_accept()
+        # The waiting connections take any descriptors that the import has left free.
+        process = psutil.Process(server.pid)
+        wait_for(lambda: process.num_fds() >= process.rlimit(psutil.RLIMIT_NOFILE)[0])
         assert client.call("JSON.SET", "json", "$", "1") == simple("OK")
         assert client.call("TS.CREATE", "series") == simple("OK")
         client.call("VADD", "vectors", "VALUES", 2, 1, 2, "element")

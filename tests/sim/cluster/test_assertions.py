@@ -34,7 +34,7 @@ def test_durable_primary_logs_and_counts_failed_assertion_and_steps_down(
         "violates the rule 'no slot offer before its record is committed'"
     )
     assert cluster.log_lines_containing(
-        f"{source}   # Durable shard: this node is no longer the primary"
+        f"{source}   * Durable shard: this node is no longer the primary"
     )
     assert source.info("stats")["failed_assertions"] == "1"
     assert cluster.run_until(lambda: cluster.missing_keys(keys[:1]) == [])

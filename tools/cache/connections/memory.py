@@ -34,7 +34,7 @@ class _NodeLog:
 
     def __init__(self) -> None:
         self.debug = self.verbose = self.notice = _LOG.debug
-        self.warning = _LOG.warning
+        self.warning = self.recurring_warning = _LOG.warning
 
     def exception(self, text: str, failure: BaseException) -> None:
         _LOG.error(text, exc_info=failure)
