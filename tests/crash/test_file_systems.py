@@ -9,7 +9,9 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
+from random import Random
 from typing import Final
 
 import pytest
@@ -29,6 +31,7 @@ pytestmark = [pytest.mark.posix, pytest.mark.slow, pytest.mark.nightly]
 #: XFS needs at least 300 MB. The image is sparse.
 _IMAGE_BYTES: Final = 320 << 20
 _ROUNDS: Final = 3
+_SHARED_DISK_ROUNDS: Final = 20
 _VALUE: Final = b"v" * 1000
 
 
@@ -51,11 +54,12 @@ class FileSystem:
             # A process that was just killed may still have open files.
             wait_for(lambda: subprocess.call(["umount", str(self.mount_point)]) == 0)
 
-    def start_server(self, *arguments: str) -> ServerProcess:
-        return start_clustrio("--dir", str(self.mount_point), *arguments)
+    def start_server(self, *arguments: str, directory: str = ".") -> ServerProcess:
+        (self.mount_point / directory).mkdir(exist_ok=True)
+        return start_clustrio("--dir", str(self.mount_point / directory), *arguments)
 
-    def lose_power(self, server: ServerProcess) -> None:
-        """Kill the server, discard all unsynced data, and mount the file system again."""
+    def lose_power(self, *servers: ServerProcess) -> None:
+        """Kill the servers, discard all unsynced data, and mount the file system again."""
         # Otherwise, this would shut down the file system of the temporary directory.
         assert self.mount_point.is_mount()
         with (self.mount_point / "other-program").open("wb", buffering=0) as other:
@@ -63,9 +67,10 @@ class FileSystem:
             other.write(b"data")
             os.fsync(other.fileno())
             shut_down_file_system(other.fileno())
-        if server.is_running():
-            kill_process(server.pid)
-        wait_for(lambda: not server.is_running())
+        for server in servers:
+            if server.is_running():
+                kill_process(server.pid)
+        wait_for(lambda: not any(server.is_running() for server in servers))
         self.unmount()
         self.mount()
 
@@ -147,3 +152,28 @@ def test_server_starts_with_every_synced_write_after_power_failure(
             client.send_raw(encode_command([b"SET", b"unsynced", _VALUE]) * 500)
             client.read()
             file_system.lose_power(server)
+
+
+def test_two_servers_on_one_disk_start_with_every_synced_write_after_power_failure(
+    file_system: FileSystem, seed: int
+) -> None:
+    """One server's fsync commits the length of the other's AOF, which may then end in zeros."""
+    rng = Random(seed)
+    synced: list[bytes] = []
+    for number in range(_SHARED_DISK_ROUNDS + 1):
+        with ExitStack() as stack:
+            servers = [
+                stack.enter_context(file_system.start_server("--appendonly", "yes", directory=name))
+                for name in ("first", "second")
+            ]
+            clients = [stack.enter_context(client_of(server)) for server in servers]
+            key = b"synced:%d" % number
+            for client in clients:
+                assert [each for each in synced if client.call("GET", each) != bulk(_VALUE)] == []
+                assert client.call("SET", key, _VALUE) == simple("OK")
+                assert client.call("WAITAOF", 1, 0, 0).items[0].number == 1
+            synced.append(key)
+            # Small appends stay in the last block, which is already allocated.
+            for client in clients * rng.randint(1, 40):
+                assert client.call("SET", "unsynced", b"x" * 100) == simple("OK")
+            file_system.lose_power(*servers)
