@@ -5,11 +5,10 @@ a flush then discards everything that a power failure would.
 """
 
 import os
-import re
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -17,14 +16,12 @@ from typing import Final
 import pytest
 from attrs import frozen
 
-from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.local.server_process import ServerProcess
 
-from ..support.admin_commands import environment
-from ..support.forked import run_command
 from ..support.platforms import IS_LINUX, kill_process, shut_down_file_system
 from ..support.raw import RawClient, bulk, encode_command, simple
 from ..support.servers import client_of, start_clustrio
-from ..support.waiting import GENEROUS_TIMEOUT_S, wait_for
+from ..support.waiting import wait_for
 
 pytestmark = [pytest.mark.posix, pytest.mark.slow, pytest.mark.nightly]
 
@@ -68,7 +65,8 @@ class FileSystem:
             os.fsync(other.fileno())
             shut_down_file_system(other.fileno())
         for server in servers:
-            if server.is_running():
+            # With `appendfsync always`, the disk error makes a server exit at any moment.
+            with suppress(ProcessLookupError):
                 kill_process(server.pid)
         wait_for(lambda: not any(server.is_running() for server in servers))
         self.unmount()
@@ -111,19 +109,6 @@ def test_cluster_node_keeps_its_id_if_power_fails_after_a_snapshot(file_system: 
     assert len(node_ids) == 1
 
 
-def start_or_repair(file_system: FileSystem, *arguments: str) -> ServerProcess:
-    """Start a server. If it refuses its AOF, it must name a repair that works."""
-    try:
-        return file_system.start_server(*arguments)
-    except StartError as refusal:
-        if not (advice := re.search(r"'clustrio dump --fix (.+?)'", str(refusal))):
-            raise
-    manifest = file_system.mount_point / advice[1]
-    repair = run_command(["dump", "--fix", str(manifest)], environment(), "y\n", GENEROUS_TIMEOUT_S)
-    assert repair[0] == 0, repair
-    return file_system.start_server(*arguments)
-
-
 def is_rewriting(client: RawClient) -> bool:
     info = client.call("INFO", "persistence").text
     return b"aof_rewrite_in_progress:1" in info or b"aof_rewrite_scheduled:1" in info
@@ -137,7 +122,7 @@ def test_server_starts_with_every_synced_write_after_power_failure(
     options = "--appendonly", "yes", "--appendfsync", appendfsync
     synced: list[bytes] = []
     for number in range(_ROUNDS + 1):
-        with start_or_repair(file_system, *options) as server, client_of(server) as client:
+        with file_system.start_server(*options) as server, client_of(server) as client:
             assert [key for key in synced if client.call("GET", key) != bulk(_VALUE)] == []
             keys = [b"%d:%d" % (number, each) for each in range(200)]
             assert {*client.pipeline([(b"SET", key, _VALUE) for key in keys])} == {simple("OK")}
