@@ -283,15 +283,11 @@ def start_ack_wait(turn: MemberTurn, progress: FollowerProgress) -> None:
 
 def on_tick(turn: MemberTurn) -> None:
     """Send heartbeats, and step down if the quorum is lost or writes can't commit."""
-    state, primary_state, config = turn.state, turn.primary_state, turn.config
+    state, primary_state = turn.state, turn.primary_state
     update_commit_and_lease(turn)
-    if (
-        state.requires_fsync
-        and config.witness is None
-        and config.quorum > 1
-        and is_config_committed(turn)
-    ):
-        state.requires_fsync, turn.must_save = False, True
+    if state.requires_fsync and _every_commit_has_two_copies(turn):
+        state.requires_fsync = False
+        turn.must_save = True
     if has_lost_quorum(turn):
         step_down(turn)
     elif has_too_few_replication_links(turn):
@@ -305,6 +301,17 @@ def on_tick(turn: MemberTurn) -> None:
         transfer_leadership_to(turn, successor)
     elif turn.now >= primary_state.next_heartbeat_at:
         send_heartbeats(turn)
+
+
+def _every_commit_has_two_copies(turn: MemberTurn) -> bool:
+    """Return whether this primary can't commit alone. Only then may it stop syncing each write."""
+    config, primary_state = turn.config, turn.primary_state
+    if config.quorum == 1 or not is_config_committed(turn):
+        return False
+    if config.witness is None:
+        return True
+    neither_is_ahead = (None, config.witness.appointed_in_version)
+    return primary_state.is_witness_acked and primary_state.witness_update == neither_is_ahead
 
 
 def send_heartbeats(turn: MemberTurn) -> None:

@@ -182,12 +182,6 @@ def on_witness_ack(turn: MemberTurn, sender: NodeId, message: WitnessAck) -> Non
     ):
         return
     primary_state.is_witness_acked, primary_state.witness_acked_at = True, turn.now
-    if (
-        primary_state.witness_update is not None
-        and primary_state.witness_update[0] is None
-        and state.requires_fsync
-    ):
-        state.requires_fsync, turn.must_save = False, True
     update_commit_and_lease(turn)
     # If this was the reply to a probe, writes are waiting for the next update.
     on_tick(turn)

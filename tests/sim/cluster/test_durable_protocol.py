@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from clustrio.gossip.durable.leader import may_commit_alone
 from clustrio.gossip.durable.messages import Ack, HandoverOffer
 from clustrio.gossip.durable.turn import BecamePrimary, VotedFor
 from clustrio.node.protocol_events import Committed, ProtocolEvent, ShardMessageSent
@@ -325,6 +326,27 @@ def test_durable_primary_committing_without_replica_survives_power_failure(
     primary.power_off()
     primary.start()
     replica.start()
+    assert_recovers_with_keys(cluster, keys, 10)
+
+
+def test_sole_member_survives_power_failure_after_a_late_reply_of_its_former_witness(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster, primary, replica, witness = pair_with_witness(simulate)
+    member = primary.shard.driver.member
+    replica.pause()
+    assert primary.call("SET", KEY, "new") == b"OK"
+    # The witness confirms that neither member is ahead, but only after the shard has shrunk.
+    cluster.hold_packets(witness, primary, 0.6, is_bus=True)
+    replica.resume()
+    assert cluster.run(0.4, lambda: not may_commit_alone(member.state))
+    assert replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes") == b"OK"
+    assert cluster.run_until(lambda: durable_info_field(primary, "members") == 1, 0.4)
+    replica.kill()
+    cluster.run(1)
+    keys = cluster.write_keys(3, "{b}")
+    primary.power_off()
+    primary.start()
     assert_recovers_with_keys(cluster, keys, 10)
 
 
