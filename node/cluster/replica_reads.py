@@ -43,6 +43,17 @@ class ReplicaReads:
         self._gained_at_ms, self._needed_offset = now_ms, None
         self.open_arrived_slots()
 
+    def on_owner_reported(self, mask: int, owner_id: str, now_ms: int) -> None:
+        """Close the slots that have left in the stream, but still belong to the primary on the bus.
+
+        If they have already returned, they open again like any other slots that it has gained.
+        """
+        primary = self._state.primary_of(self._state.myself)
+        if primary is None or primary.node_id == owner_id:
+            return
+        if disputed := mask & primary.slot_mask:
+            self.on_primary_gained_slots([*slots_in(disputed)], now_ms)
+
     def open_loaded_slots(self, slots: Collection[int]) -> None:
         """Open the slots whose keys were loaded at startup, unless they were being migrated.
 

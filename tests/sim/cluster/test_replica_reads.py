@@ -2,6 +2,7 @@
 
 import pytest
 
+from clustrio.slots.hashing import key_slot
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 
 from .conftest import SimulatedClusterFactory
@@ -62,6 +63,26 @@ def test_lagging_replica_does_not_report_migrated_key_as_missing(
         cluster.run(0.3)
         assert read(replica) is not None
     assert cluster.run_until(lambda: all(read(node) == b"value" for node in target.replicas), 10)
+
+
+def test_replica_does_not_report_migrated_key_as_missing_while_the_claim_is_delayed(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 0, 1, cluster_node_timeout=5000, repl_diskless_sync_delay=0)
+    target, _, source, replica = cluster.nodes
+    slot = key_slot(TARGET_KEY.encode())
+    assert source.call("SET", TARGET_KEY, "value") == b"OK"
+    assert target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id) == b"OK"
+    assert source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id) == b"OK"
+    assert source.call("MIGRATE", target.ip, 6379, TARGET_KEY, 0, 5000) == b"OK"
+    for node in source, replica:
+        cluster.hold_packets(target, node, 3, is_bus=True)
+    for node in target, source:
+        assert node.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id) == b"OK"
+    assert replica.call("READONLY") == b"OK"
+    for _ in range(20):
+        assert str(replica.call("GET", TARGET_KEY)).startswith("MOVED")
+        cluster.run(0.2)
 
 
 def test_returning_replica_does_not_serve_slot_whose_migration_it_missed(
