@@ -486,3 +486,27 @@ def test_planner_does_not_promote_replica_for_slot_that_sibling_withholds(
     assert cluster.run_until(lambda: sibling.primary is successor, 5)
     cluster.run(2)
     assert cluster.missing_keys(keys) == []
+
+
+@pytest.mark.xfail(reason="a known limitation", raises=pytest.fail.Exception, strict=True)
+def test_replaced_target_becomes_a_replica_although_its_successor_has_given_a_slot_away(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0, cluster_node_timeout=1000)
+    target, source, other, successor = cluster.nodes
+    cluster.write_keys(2, "{c}")
+    on_migration_state(cluster, "prepared", target.kill)
+    migrate(source, target, key_slot(b"c"))
+    assert cluster.run_until(lambda: successor.is_primary, 5)
+    cluster.run(2)
+    migrate(successor, other)
+    assert cluster.run_until(lambda: other.owns_key("{b}"), 5)
+    # The successor's claim arrives first, so the target seems to keep a slot, and leaves its shard.
+    # When it loses that slot too, its interrupted import keeps it from following the new owner.
+    for node in source, other:
+        cluster.hold_packets(node, target, 0.5, is_bus=True)
+    target.start()
+    cluster.run(5)
+    assert not target.gossip_state.myself.slot_mask
+    if target.is_primary:
+        pytest.fail("the former primary stays a primary without slots")
