@@ -450,3 +450,21 @@ def test_vote_that_a_full_disk_cannot_save_is_only_a_violation_if_it_is_sent(
     with pytest.raises(Violation, match="wasn't saved") if is_sent else nullcontext():
         replica.call("CLUSTER", "FAILOVER", "FORCE")
         cluster.run(0.5)
+
+
+def test_aof_gets_time_to_store_keys_that_return_to_a_node_that_has_left_its_shard(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = durable(simulate, 1, 1)
+    ledger = InvariantChecks(cluster, settings_from_seed(0, (), (), ClusterKind.DURABLE)).ledger
+    primary, node = shard_of(cluster, "{b}")
+    assert cluster.call("SET", "{b}key", "<00001>") == b"OK"
+    ledger.add(b"<00001>", "{b}key", primary, None)
+    ledger.check_writes_in_memory(node)
+    ledger.check_aof(node)
+    cluster.run(2)
+    assert primary.call("CLUSTER", "SHAPE", 2, 0) == b"OK"
+    assert cluster.run_until(lambda: not node.string_values(), 5)
+    assert cluster.run(5, node.string_values)
+    ledger.check_aof(node)
+    assert not cluster.log_lines_containing("violation")

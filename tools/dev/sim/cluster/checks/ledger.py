@@ -16,6 +16,7 @@ from clustrio.node.persistence.status import AofState
 from clustrio.node.protocol_events import (
     KeysMigrated,
     PersistenceStep,
+    PlanStepStarted,
     ProtocolEvent,
     SlotKeysDeleted,
     SyncStep,
@@ -204,6 +205,9 @@ class WriteLedger:
             self.check_writes_in_memory(node)
         elif isinstance(event, SlotKeysDeleted | KeysMigrated):
             self._forget_moved_writes(node)
+        elif isinstance(event, PlanStepStarted) and event.kind == "detach":
+            # The node deletes all of its keys, and may import them again before `check_aof`.
+            self._writes_at_past_aof_checks[node.process].clear()
         if isinstance(event, SlotKeysDeleted):
             # The next inspection would blame this deletion for any loss that happens until then.
             self.check_writes_in_memory(node)
