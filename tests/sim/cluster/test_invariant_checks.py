@@ -14,7 +14,7 @@ from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
 from clustrio.tools.dev.sim.cluster.checks.availability import _is_moving
 from clustrio.tools.dev.sim.cluster.checks.give_up_never import GiveUpNeverChecks
 from clustrio.tools.dev.sim.cluster.checks.ledger import LossCause
-from clustrio.tools.dev.sim.cluster.checks.migrations import MigrationChecks
+from clustrio.tools.dev.sim.cluster.checks.migrations import MigrationChecks, member_ids
 from clustrio.tools.dev.sim.cluster.checks.open_slots import OpenSlot
 from clustrio.tools.dev.sim.cluster.checks.owners import SlotOwnerChecks
 from clustrio.tools.dev.sim.cluster.checks.promotions import Promotion, PromotionChecks
@@ -32,6 +32,7 @@ from clustrio.tools.dev.sim.common.verdict import NotConverged, Violation
 
 from .conftest import SimulatedClusterFactory
 from .steps import (
+    Shards,
     durable,
     edit_aof,
     lose_target_during_handover,
@@ -467,4 +468,25 @@ def test_aof_gets_time_to_store_keys_that_return_to_a_node_that_has_left_its_sha
     assert cluster.run_until(lambda: not node.string_values(), 5)
     assert cluster.run(5, node.string_values)
     ledger.check_aof(node)
+    assert not cluster.log_lines_containing("violation")
+
+
+def test_write_that_is_acknowledged_during_a_batch_belongs_to_that_batch(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 0, 1, 0)
+    cluster, source, target = shards.cluster, shards.source, shards.target
+    checks = start_owner_checks(cluster)
+    shards.wait(lambda: shards.replica.node_id in member_ids(target))
+    shards.replica.kill()
+    shards.wait(lambda: target.gossip_state.nodes[shards.replica.node_id].is_failed)
+    assert source.call("SET", shards.keys[0], "<00001>") == b"OK"
+    opened = checks.open_slot("{b}", source, target)
+    assert opened is not None
+    shards.open_slot_and_move_keys()
+    # The reply was waiting for an fsync when the key left.
+    checks._ledger.add(b"<00001>", shards.keys[0], source, None)
+    checks.on_migrate_succeeded(opened, source, target)
+    checks.follow_open_slots()
+    assert opened.writes_on_target == {b"<00001>"}
     assert not cluster.log_lines_containing("violation")

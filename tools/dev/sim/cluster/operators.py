@@ -199,7 +199,7 @@ class SlotMigrationOperator:
             if isinstance(reply, Exception):
                 source.log_action(f"MIGRATE fails: {reply}")
                 return False
-            opened.on_migrate_succeeded(source, target)
+            checks.on_migrate_succeeded(opened, source, target)
             while self.should_leave_slot_open:
                 self.is_keeping_slot_open = True
                 yield 0.05

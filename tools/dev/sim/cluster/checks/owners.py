@@ -509,6 +509,11 @@ class SlotOwnerChecks:
                     missing = moved - stored_writes.tokens_in_memory(target, tag)
                     self.migration_checks.check_missing_moved_writes(target, tag, missing)
 
+    def on_migrate_succeeded(self, opened: OpenSlot, source: Node, target: Node) -> None:
+        """End a batch. It includes the writes whose replies were waiting for an fsync."""
+        self.follow_open_slots()
+        opened.on_migrate_succeeded(source, target)
+
     def close_slot(self, tag: str) -> None:
         """Record that all nodes agree on the new owner of an open slot."""
         self.follow_open_slots()
