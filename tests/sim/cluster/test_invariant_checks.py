@@ -490,3 +490,18 @@ def test_write_that_is_acknowledged_during_a_batch_belongs_to_that_batch(
     checks.follow_open_slots()
     assert opened.writes_on_target == {b"<00001>"}
     assert not cluster.log_lines_containing("violation")
+
+
+def test_restarted_replica_without_an_address_for_its_primary_is_not_taken_for_a_primary(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0, cluster_fast_failover="no")
+    primary, *others = cluster.nodes
+    replica = others[-1]
+    primary.swap_disk()
+    assert cluster.run_until(lambda: all(n.has_logged("address lost") for n in others), 5)
+    cluster.run(1)
+    replica.restart()
+    assert cluster.run_until(lambda: replica.is_loaded, 1)
+    assert replica.primary is None
+    assert not replica.is_primary

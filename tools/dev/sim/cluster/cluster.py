@@ -240,7 +240,8 @@ class Node(Host):
     @property
     def is_primary(self) -> bool:
         """Whether the node is running, and isn't a replica. This includes spares."""
-        return self.has_opened_ports and not self.server_state_machine.replication.is_replica
+        # A replica that has no address for its primary doesn't replicate from anywhere.
+        return self.has_opened_ports and not self.server_state_machine.keyspace.is_replica
 
     @property
     def primary(self) -> "Node | None":
