@@ -1,6 +1,7 @@
 """The simulator's invariant checks accept correct behavior, and verify the excuses for the rest."""
 
 from contextlib import nullcontext
+from functools import partial
 from typing import cast
 
 import pytest
@@ -505,3 +506,28 @@ def test_restarted_replica_without_an_address_for_its_primary_is_not_taken_for_a
     assert cluster.run_until(lambda: replica.is_loaded, 1)
     assert replica.primary is None
     assert not replica.is_primary
+
+
+@pytest.mark.parametrize("has_missed_deletion", [True, False])
+def test_replica_need_only_keep_a_lost_write_if_its_shard_has_not_deleted_that_copy(
+    simulate: SimulatedClusterFactory, has_missed_deletion: bool
+) -> None:
+    shards = Shards(simulate, 1, 0, 0)
+    cluster, primary, other, replica = shards.cluster, shards.source, shards.target, shards.replica
+    checks = start_checks(cluster)
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    checks.ledger.add(b"<00001>", "{b}key", primary, None)
+    shards.wait(lambda: "{b}key" in replica.string_values())
+    if has_missed_deletion:
+        cluster.isolate(replica)
+    for source, target in (primary, other), (other, primary):
+        migrate(source, target)
+        assert cluster.run_until(partial(target.owns_key, "{b}"), 10)
+        checks.on_step(target)
+        cluster.run(1)
+    checks.ledger.permit_loss("{b}", {b"<00001>"}, LossCause.UNSAVED_MIGRATION, primary)
+    checks.check_all_nodes()
+    for node in primary, replica:
+        node.server_state_machine.keyspace.database(0).remove_many([b"{b}key"])
+        checks.ledger.check_writes_in_memory(node)
+    assert bool(cluster.log_lines_containing(f"{replica} erased the last")) != has_missed_deletion

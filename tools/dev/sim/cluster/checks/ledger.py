@@ -77,6 +77,9 @@ class WriteLedger:
         #: For each lost write, the nodes that must set it aside if they have its last copy. Other
         #: shards may delete theirs, which comes from an abandoned migration.
         self._keepers: dict[bytes, list[Node]] = {}
+        #: The writes that left a replica's shard and returned, while it missed both migrations.
+        #: It may delete them, because its primary has already done so.
+        self.outdated_copies: defaultdict[Node, set[bytes]] = defaultdict(set)
         #: The keys of an open slot whose deletion may reveal an older copy on the target.
         self.keys_on_both_sides: set[str] = set()
         #: The writes that a transaction took to the target after an ASK for another of its keys.
@@ -137,7 +140,11 @@ class WriteLedger:
             loser.log_action(f"may lose {self.describe_oldest_write(tokens)}: {cause.name}")
         # As in Redis, MIGRATE with REPLACE overwrites the target's copy.
         for token in tokens if cause is not LossCause.KEY_ON_BOTH_SIDES else ():
-            self._keepers[token] = [n for n in self._cluster.nodes if _may_share_shard(n, loser)]
+            self._keepers[token] = [
+                node
+                for node in self._cluster.nodes
+                if _may_share_shard(node, loser) and token not in self.outdated_copies[node]
+            ]
         self._loss_causes |= dict.fromkeys(tokens, cause)
         self.required_writes_by_hash_tag[tag] = self.required_writes_by_hash_tag[tag] - tokens
         for key in [key for key in self.possible_register_values if key.startswith(tag)]:

@@ -44,6 +44,8 @@ class Migration:
     source_ids: set[str]
     target_ids: set[str]
     target_shard_id: str
+    #: The writes that each replica of the target had at the start, although the target didn't.
+    outdated_copies: dict[Node, set[bytes]]
     #: The tracked slots that it has moved.
     tags: set[str] = Factory(set)
     committed_at: float = inf
@@ -106,7 +108,14 @@ class MigrationChecks:
     def new_migration(self, source: Node, target: Node) -> Migration:
         """Return a migration between two primaries that starts now."""
         shard_id = target.gossip_state.myself.shard_id
-        return Migration(self._cluster.now, member_ids(source), member_ids(target), shard_id)
+        outdated_copies = {
+            replica: _all_writes(replica) - _all_writes(target)
+            for replica in target.replicas
+            if replica.is_loaded
+        }
+        return Migration(
+            self._cluster.now, member_ids(source), member_ids(target), shard_id, outdated_copies
+        )
 
     def record_data_loss(self, node: Node) -> None:
         """Record that a node has lost its files, or has dropped its data for a full sync."""
@@ -138,6 +147,7 @@ class MigrationChecks:
                 continue
             if self._is_in_sync(node):
                 self._in_sync_at[node.node_id] = now
+                self._ledger.outdated_copies[node].clear()
             state = node.gossip_state
             for other in state.other_members() if state.slot_record.release else ():
                 if other.is_primary and not other.is_failed and state.myself.is_primary:
@@ -220,6 +230,11 @@ class MigrationChecks:
         )
         vouching = {each for each in members if not self.may_lack_record(each, migration)}
         self._moves |= dict.fromkeys(tokens, (since, vouching))
+        for replica, copy in migration.outdated_copies.items():
+            if replica.is_loaded and replica.node_id in vouching:
+                self._ledger.outdated_copies[replica] -= tokens
+            else:
+                self._ledger.outdated_copies[replica] |= tokens & copy
         old = {each for each in tokens if self._ledger.writes[each].acknowledged_at_s < since}
         may_skip_copy = target.directives.get("cluster_give_up") != "never"
         for member_id in sorted(members):
@@ -238,6 +253,11 @@ class MigrationChecks:
             if missing := tokens - found:
                 text = f"{self._ledger.describe_oldest_write(missing)} has moved, but isn't in the"
                 self._reporter.fail_job("settling", f"{text} {place} of {node or member_id}")
+
+
+def _all_writes(node: Node) -> set[bytes]:
+    tags = stored_writes.TRACKED_TAGS
+    return set().union(*(stored_writes.tokens_in_memory(node, tag) for tag in tags))
 
 
 def member_ids(node: Node) -> set[str]:
