@@ -10,10 +10,14 @@ import pytest
 
 import clustrio.gossip
 import clustrio.node
+from clustrio.gossip.actions.packets import send_ping
+from clustrio.gossip.protocol.messages import Meet, NodeFlag
+from clustrio.gossip.protocol.wire import decode_untrusted
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.dev.sim.cluster import cluster as sim_cluster
 from clustrio.tools.dev.sim.cluster.checks import skipped_work
 from clustrio.tools.dev.sim.cluster.cluster import Cluster
+from clustrio.tools.dev.sim.gossip.process import assert_only_pings
 
 from .conftest import SimulatedClusterFactory
 
@@ -138,6 +142,22 @@ def test_skipped_heartbeats_and_ticks_would_have_changed_nothing(
         cluster.write_keys(10, prefix=f"round{number}")
         cluster.run(0.3)
         assert are_all_quiet(cluster)
+
+
+def test_skipped_tick_may_send_a_meet_because_the_routine_does_too(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    node, other, _ = quiet_cluster(simulate, 0, 0, 0).nodes
+    core, peer = node.cluster_part.core, node.gossip_state.nodes[other.node_id]
+    assert peer.outbound_link is not None
+    peer.flags |= NodeFlag.MEET
+    peer.outbound_link.meet_sent_at = None
+    core.routine._ping_templates.clear()
+    with node.in_process_context():
+        turn = skipped_work._copy_core(node.cluster_part).turn_at(core.routine.last_run_at)
+        send_ping(turn, turn.state.nodes[other.node_id])
+        assert_only_pings(turn.outputs())
+        assert type(decode_untrusted(core.routine.encode_ping(peer.outbound_link))) is Meet
 
 
 def test_quiet_primary_holds_writes_once_its_lease_ends(simulate: SimulatedClusterFactory) -> None:

@@ -30,7 +30,7 @@ from clustrio.gossip.model.outputs import (
     UnpauseWrites,
 )
 from clustrio.gossip.model.state import Node
-from clustrio.gossip.protocol.messages import NodeId, Ping, slot_ranges
+from clustrio.gossip.protocol.messages import Meet, NodeId, Ping, slot_ranges
 from clustrio.slots.history import NO_TIP, BranchTip
 
 from ..common.clock import Clocks
@@ -45,8 +45,12 @@ SKIPPED_TICKS_PER_CHECK = 47
 
 
 def assert_only_pings(outputs: Outputs) -> None:
-    """Check the outputs of a tick that no rule has asked for. Pings may be a little early."""
-    others = tuple(each for each in outputs.packets_to_send if type(each.message) is not Ping)
+    """Check the outputs of a tick that no rule has asked for. Pings may be a little early.
+
+    The ping to a member that may not have added this node yet is a MEET, with or without a tick.
+    """
+    packets = outputs.packets_to_send
+    others = tuple(each for each in packets if not isinstance(each.message, Ping | Meet))
     outputs = evolve(outputs, packets_to_send=others)
     assert outputs == Outputs(), f"a skipped tick had effects: {outputs}"
 
