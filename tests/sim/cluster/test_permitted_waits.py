@@ -47,3 +47,24 @@ def test_replica_that_only_finishes_its_full_sync_may_wait_with_give_up_never(
     availability.require_service()
     cluster.run(5)
     assert not replica.is_primary
+
+
+def test_primary_that_an_operator_has_replaced_may_wait_for_its_successor(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, cluster_node_timeout=2000, repl_diskless_sync_delay=0)
+    former, successor = shard_of(cluster, "{b}")
+    availability = start_checks(cluster).availability
+    assert former.call("SET", "{b}", "old") == b"OK"
+    cluster.run(1)
+    former.pause()
+    assert successor.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    assert cluster.run_until(lambda: successor.is_primary, 1)
+    assert successor.call("SET", "{b}", "new") == b"OK"
+    successor.kill()
+    former.resume()
+    assert cluster.run_until(lambda: not former.is_primary, 5)
+    availability.require_service()
+    successor.start()
+    assert cluster.run_until_healthy()
+    assert cluster.call("GET", "{b}") == b"new"
