@@ -14,6 +14,7 @@ from clustrio.slots.hashing import key_slot
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.admin.rdb_reader import RdbFile
 from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
+from clustrio.tools.dev.sim.cluster.checks.owners import SlotOwnerChecks
 from clustrio.tools.dev.sim.cluster.clients import PORT
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 from clustrio.tools.dev.sim.cluster.configuration import CLASSIC_CLUSTER_DIRECTIVES
@@ -316,3 +317,9 @@ def start_checks(cluster: Cluster) -> InvariantChecks:
     checks.ledger.disk_by_node_id.update({node.node_id: node.disk for node in cluster.nodes})
     checks.start()
     return checks
+
+
+def start_owner_checks(cluster: Cluster) -> SlotOwnerChecks:
+    checks = start_checks(cluster)
+    assert checks.slot_owner_checks is not None
+    return checks.slot_owner_checks

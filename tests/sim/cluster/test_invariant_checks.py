@@ -1,7 +1,6 @@
 """The simulator's invariant checks accept correct behavior, and verify the excuses for the rest."""
 
 from contextlib import nullcontext
-from functools import partial
 from typing import cast
 
 import pytest
@@ -15,13 +14,13 @@ from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
 from clustrio.tools.dev.sim.cluster.checks.availability import _is_moving
 from clustrio.tools.dev.sim.cluster.checks.give_up_never import GiveUpNeverChecks
 from clustrio.tools.dev.sim.cluster.checks.ledger import LossCause
-from clustrio.tools.dev.sim.cluster.checks.migrations import MigrationChecks, member_ids
+from clustrio.tools.dev.sim.cluster.checks.migrations import MigrationChecks
 from clustrio.tools.dev.sim.cluster.checks.open_slots import OpenSlot
 from clustrio.tools.dev.sim.cluster.checks.owners import SlotOwnerChecks
 from clustrio.tools.dev.sim.cluster.checks.promotions import Promotion, PromotionChecks
 from clustrio.tools.dev.sim.cluster.checks.report import ViolationReporter
 from clustrio.tools.dev.sim.cluster.checks.stored_writes import TRACKED_SLOTS
-from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
+from clustrio.tools.dev.sim.cluster.cluster import Node
 from clustrio.tools.dev.sim.cluster.election_episodes import ElectionEpisodes
 from clustrio.tools.dev.sim.cluster.episodes import _is_healthy
 from clustrio.tools.dev.sim.cluster.faults import FaultInjector
@@ -33,22 +32,16 @@ from clustrio.tools.dev.sim.common.verdict import NotConverged, Violation
 
 from .conftest import SimulatedClusterFactory
 from .steps import (
-    Shards,
     durable,
     edit_aof,
     lose_target_during_handover,
     migrate,
     shard_of,
     start_checks,
+    start_owner_checks,
     start_pair,
     stop,
 )
-
-
-def start_owner_checks(cluster: Cluster) -> SlotOwnerChecks:
-    checks = start_checks(cluster)
-    assert checks.slot_owner_checks is not None
-    return checks.slot_owner_checks
 
 
 def promote(replica: Node, checks: SlotOwnerChecks) -> None:
@@ -454,45 +447,6 @@ def test_vote_that_a_full_disk_cannot_save_is_only_a_violation_if_it_is_sent(
         cluster.run(0.5)
 
 
-def test_aof_gets_time_to_store_keys_that_return_to_a_node_that_has_left_its_shard(
-    simulate: SimulatedClusterFactory,
-) -> None:
-    cluster = durable(simulate, 1, 1)
-    ledger = InvariantChecks(cluster, settings_from_seed(0, (), (), ClusterKind.DURABLE)).ledger
-    primary, node = shard_of(cluster, "{b}")
-    assert cluster.call("SET", "{b}key", "<00001>") == b"OK"
-    ledger.add(b"<00001>", "{b}key", primary, None)
-    ledger.check_writes_in_memory(node)
-    ledger.check_aof(node)
-    cluster.run(2)
-    assert primary.call("CLUSTER", "SHAPE", 2, 0) == b"OK"
-    assert cluster.run_until(lambda: not node.string_values(), 5)
-    assert cluster.run(5, node.string_values)
-    ledger.check_aof(node)
-    assert not cluster.log_lines_containing("violation")
-
-
-def test_write_that_is_acknowledged_during_a_batch_belongs_to_that_batch(
-    simulate: SimulatedClusterFactory,
-) -> None:
-    shards = Shards(simulate, 0, 1, 0)
-    cluster, source, target = shards.cluster, shards.source, shards.target
-    checks = start_owner_checks(cluster)
-    shards.wait(lambda: shards.replica.node_id in member_ids(target))
-    shards.replica.kill()
-    shards.wait(lambda: target.gossip_state.nodes[shards.replica.node_id].is_failed)
-    assert source.call("SET", shards.keys[0], "<00001>") == b"OK"
-    opened = checks.open_slot("{b}", source, target)
-    assert opened is not None
-    shards.open_slot_and_move_keys()
-    # The reply was waiting for an fsync when the key left.
-    checks._ledger.add(b"<00001>", shards.keys[0], source, None)
-    checks.on_migrate_succeeded(opened, source, target)
-    checks.follow_open_slots()
-    assert opened.writes_on_target == {b"<00001>"}
-    assert not cluster.log_lines_containing("violation")
-
-
 def test_restarted_replica_without_an_address_for_its_primary_is_not_taken_for_a_primary(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -506,28 +460,3 @@ def test_restarted_replica_without_an_address_for_its_primary_is_not_taken_for_a
     assert cluster.run_until(lambda: replica.is_loaded, 1)
     assert replica.primary is None
     assert not replica.is_primary
-
-
-@pytest.mark.parametrize("has_missed_deletion", [True, False])
-def test_replica_need_only_keep_a_lost_write_if_its_shard_has_not_deleted_that_copy(
-    simulate: SimulatedClusterFactory, has_missed_deletion: bool
-) -> None:
-    shards = Shards(simulate, 1, 0, 0)
-    cluster, primary, other, replica = shards.cluster, shards.source, shards.target, shards.replica
-    checks = start_checks(cluster)
-    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
-    checks.ledger.add(b"<00001>", "{b}key", primary, None)
-    shards.wait(lambda: "{b}key" in replica.string_values())
-    if has_missed_deletion:
-        cluster.isolate(replica)
-    for source, target in (primary, other), (other, primary):
-        migrate(source, target)
-        assert cluster.run_until(partial(target.owns_key, "{b}"), 10)
-        checks.on_step(target)
-        cluster.run(1)
-    checks.ledger.permit_loss("{b}", {b"<00001>"}, LossCause.UNSAVED_MIGRATION, primary)
-    checks.check_all_nodes()
-    for node in primary, replica:
-        node.server_state_machine.keyspace.database(0).remove_many([b"{b}key"])
-        checks.ledger.check_writes_in_memory(node)
-    assert bool(cluster.log_lines_containing(f"{replica} erased the last")) != has_missed_deletion
