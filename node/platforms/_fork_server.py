@@ -122,7 +122,10 @@ class _ForkServer:
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             # Reply only after creating a process group, which the client needs to stop the child.
-            self._request_socket.sendall(b"%d" % os.getpid())
+            try:
+                self._request_socket.sendall(b"%d" % os.getpid())
+            except ConnectionError:
+                os._exit(1)  # The client was killed after it had sent the request.
             for inherited_socket in (
                 self._request_socket,
                 self._wakeup_reader,
@@ -166,6 +169,9 @@ def main() -> None:
     setproctitle("clustrio-fork-server")
     server = _ForkServer()
     try:
-        server.serve()
+        # A client that is killed before it has read a response resets the connection.
+        with contextlib.suppress(ConnectionResetError):
+            server.serve()
     finally:
+        signal.set_wakeup_fd(-1)
         server.stop_children()

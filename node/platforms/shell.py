@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
-from . import children
+from . import USES_LINUX_FEATURES, children
 
 #: Shells add this to the number of the signal that ended a program.
 _SIGNAL_EXIT_CODE_BASE: Final = 128
@@ -127,12 +127,18 @@ def exiting_on_signals() -> Iterator[None]:
             signal.signal(signal_number, handler)
 
 
-def run_in_foreground(args: Sequence[str], environment: Mapping[str, str]) -> int:
+def run_in_foreground(
+    args: Sequence[str], environment: Mapping[str, str], *, kills_descendants: bool = False
+) -> int:
     """Run a command, forward signals to it, and return its exit code as a shell would.
 
     Raise OSError if it can't be started. The command is killed if this process is.
+
+    kills_descendants: when the command or this process ends, also kill every process that the
+        command has started. This takes another process on Linux. Windows always does it, and other
+        systems can't.
     """
-    child: children.Child | None = None
+    child: subprocess.Popen[bytes] | None = None
     pending_signals: list[int] = []
 
     def forward(signal_number: int, frame: object) -> None:
@@ -146,9 +152,17 @@ def run_in_foreground(args: Sequence[str], environment: Mapping[str, str]) -> in
         # Signals that are ignored, as under nohup, must stay ignored for the command.
         if signal.getsignal(signal_number) is not signal.SIG_IGN:
             signal.signal(signal_number, forward)
-    child = children.start(
-        resolve_command_for_popen(args), environment=environment, stdin=None, shares_terminal=True
-    )
+    if sys.platform == "linux" and USES_LINUX_FEATURES and kills_descendants:
+        from . import _reaper
+
+        child = _reaper.start(args, environment)
+    else:
+        child = children.start(
+            resolve_command_for_popen(args),
+            environment=environment,
+            stdin=None,
+            shares_terminal=True,
+        )
     for pending in pending_signals:
         # Windows can only terminate a process.
         child.send_signal(signal.SIGTERM if sys.platform == "win32" else pending)

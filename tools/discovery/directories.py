@@ -4,6 +4,7 @@ A temporary directory is removed with the cluster, even if the calling process i
 directory specified by the caller is kept.
 """
 
+import os
 import shutil
 import tempfile
 from pathlib import Path
@@ -43,8 +44,10 @@ class ClusterDirectory:
             except OSError as failure:
                 raise LocalServerError(f"cannot write to {self.path}: {failure.strerror}") from None
             return
-        self.path = Path(tempfile.mkdtemp(prefix=prefix))
+        self.path = Path(tempfile.gettempdir(), prefix + os.urandom(6).hex()).absolute()
+        # Start the remover first, since this process can be killed at any moment.
         self._directory_remover = children.DirectoryRemover(self.path)
+        self.path.mkdir(mode=0o700)
         (self.path / MARKER_FILE).touch()
 
     def delete_node_files(self) -> None:
