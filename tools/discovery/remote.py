@@ -49,8 +49,11 @@ class RemoteCluster:
         assert isinstance(nodes, list)
         return [str(node["addr"]) for node in nodes]
 
-    def node_number(self, name: str) -> int:
-        """Return the number of the node that has an address, a port, an ID or a number."""
+    def node_number(self, name: str, other_forms: str = "") -> int:
+        """Return the number of the node that has an address, a port, an ID or a number.
+
+        `other_forms` describes what else the caller accepts, for the error message.
+        """
         nodes = self.describe()["nodes"]
         assert isinstance(nodes, list)
         address = name.removeprefix("redis://").replace("localhost:", "127.0.0.1:")
@@ -63,8 +66,8 @@ class RemoteCluster:
         if len(found) != 1:
             problem = "there is more than one node" if found else "there is no node"
             raise LocalServerError(
-                f"{problem} {redact_credentials(name)}: the nodes are 1 to {len(nodes)}; "
-                "see 'clustrio status'"
+                f"{problem} {redact_credentials(name)}: the nodes are 1 to {len(nodes)}; you can "
+                f"also use a node's port, HOST:PORT or ID{other_forms and ', '}{other_forms}"
             )
         return found[0]
 

@@ -173,6 +173,18 @@ class EventLog:
             other.is_missing_fail_quorum_logged = False
         return [_make_event(t, "healed", n=number, fault=fault)]
 
+    def record_reset(
+        self, t: float, members: Iterable[NewNode], plan: ClusterPlanReply | None
+    ) -> list[Event]:
+        """Record that the cluster has started over with these members."""
+        self._nodes.clear()
+        self._node_number_by_id.clear()
+        self._won_epoch_by_node.clear()
+        self.cluster_plan = plan
+        for member in members:
+            self._add_node(member)
+        return [{**self.full_state_event(t), "reset": True}]
+
     def record_node_added(self, t: float, member: NewNode, total: int) -> list[Event]:
         """Record that a new node was started, and will receive `total` slots."""
         node = self._add_node(member)

@@ -19,7 +19,7 @@ CLASSES: Final[dict[str, type]] = {
     fault_kinds.ATTACHED: AttachedCluster,
 }
 #: What only the process that runs a cluster can do.
-ONLY_FOR_OWNER: Final = {"attach", "remove_node", "reset", "start"}
+ONLY_FOR_OWNER: Final = {"attach", "remove_node", "start"}
 
 
 def public_methods(cls: type) -> dict[str, inspect.Signature]:

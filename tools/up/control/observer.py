@@ -74,6 +74,9 @@ class ClusterObserver:
         """`started_s` is the start time of the event log, on the monotonic clock."""
         self._observe_faults = observe_faults
         self._membership_report_event = trio.Event()
+        self._polling_scope = trio.CancelScope()
+        self._may_poll = trio.Event()
+        self._may_poll.set()
         self._cluster = cluster
         self._event_log = event_log
         self._started_s = started_s
@@ -100,8 +103,24 @@ class ClusterObserver:
 
     async def run(self, provision_nodes: Callable[[ClusterPlanReply], None]) -> None:
         """Run until cancelled, calling `provision_nodes` with each plan in a worker thread."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._restart_on_error, self._receive_reports)
+            while True:
+                self._polling_scope = trio.CancelScope()
+                with self._polling_scope:
+                    await self._may_poll.wait()
+                    await self._poll(provision_nodes)
+
+    def pause_polling(self) -> None:
+        """Cancel the tasks that query the nodes, whose results a reset would make outdated."""
+        self._may_poll = trio.Event()
+        self._polling_scope.cancel()
+
+    def resume_polling(self) -> None:
+        self._may_poll.set()
+
+    async def _poll(self, provision_nodes: Callable[[ClusterPlanReply], None]) -> None:
         tasks = [
-            self._receive_reports,
             self._report_synced_nodes,
             self._report_lost_writes,
             self._probe_when_page_opens,

@@ -87,6 +87,11 @@ class SetShape:
 
 
 @frozen
+class Reset:
+    """Restore the initial state of the cluster."""
+
+
+@frozen
 class InjectReply:
     """Inject a reply for the next requests that access a key."""
 
@@ -135,7 +140,7 @@ class DataViewRequest:
     body: Mapping[str, object]
 
 
-Action = NodeAction | MoveSlots | AddNode | SetShape | InjectReply | SetContinuousProbing
+Action = NodeAction | MoveSlots | AddNode | SetShape | Reset | InjectReply | SetContinuousProbing
 ControlRequest = (
     Action
     | CallMethod
@@ -204,6 +209,9 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action | CallMethod 
         return SetShape(
             _parse_integer_field(body, "shards"), _parse_integer_field(body, "replicas", minimum=0)
         )
+    if path == "/reset":
+        _reject_unknown_fields(body)
+        return Reset()
     if path == "/inject-error":
         return _parse_inject_reply(body)
     if path == "/requests":
@@ -214,7 +222,7 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action | CallMethod 
     found = _NODE_ACTION_PATH_PATTERN.fullmatch(path)
     if found is None or found[2] not in NODE_ACTIONS:
         known = ", ".join(NODE_ACTIONS)
-        others = "/call/METHOD, /nodes, /slots/move, /shape, /inject-error or /requests"
+        others = "/call/METHOD, /nodes, /slots/move, /shape, /reset, /inject-error or /requests"
         hint = f"POST to /nodes/N/VERB ({known}), {others}"
         raise HttpError(404, f"unknown path {path[:100]}", hint)
     number, verb = int(found[1]), found[2]

@@ -25,6 +25,7 @@ from clustrio.tools.up.control.port import open_control_port
 pytestmark = pytest.mark.slow
 
 NODE_TIMEOUT_MS = 2000
+DIRECT_CLIENTS = InternalOptions(clients_bypass_relay=True)
 
 
 @pytest.fixture(scope="module")
@@ -338,6 +339,108 @@ def test_attached_cluster_and_shell_inject_and_undo_faults(
             cluster.control.post("/call/slow", {"nonsense": 1})
         with pytest.raises(LocalServerError, match="unknown path"):
             cluster.control.post("/call/reset", {})
+
+
+def test_shell_waits_for_replicas_before_it_kills_the_primary_of_a_key(
+    state: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with controlled_cluster("lagging", relays_clients=True) as owner:
+        primary = owner.primary_of("user:1")
+        (replica,) = owner.replicas_of(primary)
+        assert cli.main(["kill", str(replica.number), "--wait-for-replicas", "--name=lagging"]) == 1
+        assert "no healthy replica" in capsys.readouterr().err
+        owner.slow(primary, latency_ms=500, peers=replica)
+        primary.call("SET", "user:1", "Ada")
+        assert cli.main(["kill", "key:user:1", "--wait-for-replicas", "--name=lagging"]) == 0
+        assert (primary.is_running, replica.call("DBSIZE")) == (False, 1)
+
+
+@pytest.mark.parametrize("target", ["keys:a", "key:", "primary:one", "primary", "7"])
+def test_mistyped_target_gets_the_accepted_forms(
+    local: LocalCluster, target: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert cli.main(["kill", target, "--name", "tested"]) == 1
+    message = capsys.readouterr().err
+    for form in (target, "1 to 6", "HOST:PORT", "ID", "primary:N", "replica:N", "key:KEY"):
+        assert form in message
+    with pytest.raises(LocalServerError, match=r"1 to 6, primary:N or replica:N .* key:KEY"):
+        local.node(target)
+
+
+def test_reset_restores_data_faults_and_roles_and_only_restarts_if_needed(
+    unshared: LocalCluster,
+) -> None:
+    with LocalCluster.attach("unshared") as cluster:
+        initial = cluster.control.describe()
+        pids = [node.pid for node in unshared]
+        cluster.client().set("key", "value")
+        assert cli.main(["heal", "--reset", "--name", "unshared"]) == 0
+        assert (cluster.client().get("key"), [node.pid for node in unshared]) == (None, pids)
+
+        cluster.failover("replica:1")
+        cluster.add_node()
+        cluster.throttle(5)
+        cluster.isolate(6)
+        cluster.kill(2)
+        cluster.reset()
+        assert [node.role for node in cluster] == ["primary"] * 3 + ["replica"] * 3
+        hello = next(cluster.events(cluster.control.last_sequence_number - 1))
+        assert (hello["nodes"], hello["slots"]) == (initial["nodes"], initial["slots"])
+        # Events are still reported, and the earlier faults don't return.
+        cluster.failover(6)
+        assert cluster.control.wait_for("role")["n"] == 3
+        cluster.heal(1)
+        assert not unshared.relay.rules.cut_links
+
+
+def test_reset_refuses_to_delete_the_data_in_a_directory(
+    state: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with LocalCluster(1, 0, directory=tmp_path) as owner, open_control_port(owner, "kept"):
+        owner.node(1).call("SET", "key", "value")
+        assert cli.main(["heal", "--reset", "--name", "kept"]) == 1
+        assert f"would delete the data in {tmp_path}" in capsys.readouterr().err
+        assert owner.node(1).call("GET", "key") == b"value"
+
+
+@pytest.mark.parametrize("isolated", [1, 2])
+@pytest.mark.parametrize("login", ["none", "password", "user"])
+@pytest.mark.parametrize(
+    "server", [None, pytest.param("redis-server", marks=pytest.mark.redis_server)]
+)
+@pytest.mark.ci_cases("None-none-2", "redis-server-user-1")
+def test_isolation_stops_replication_that_bypasses_the_relay(
+    state: Path, server: str | None, login: str, isolated: int
+) -> None:
+    options = {"requirepass": "secret"} if login == "password" else {}
+    owner = LocalCluster(1, 1, server=server, options=options, _internal=DIRECT_CLIENTS)
+    with owner, open_control_port(owner, "direct"), LocalCluster.attach("direct") as cluster:
+        primary, replica = owner.nodes
+        for node in owner if login == "user" else ():
+            node.call("ACL", "SETUSER", "copier", "on", ">secret", "+@all")
+            node.call("CONFIG", "SET", "masteruser", "copier", "masterauth", "secret")
+        password = replica.call("CONFIG", "GET", "masterauth")
+
+        def count_attempts() -> int:
+            return replica.log().lower().count("connecting to master")
+
+        with cluster.isolate(isolated):
+            attempts = count_attempts()
+            # A replica only keeps trying if its attempts fail.
+            wait_for(lambda: count_attempts() > attempts + 1)
+            assert primary.info("replication")["connected_slaves"] == "0"
+        owner.wait_for_ok()
+        assert replica.call("CONFIG", "GET", "masterauth") == password
+        assert primary.call("ACL", "LIST") == replica.call("ACL", "LIST")
+
+
+def test_replica_with_a_cluster_secret_cannot_be_isolated_without_the_relay(state: Path) -> None:
+    owner = LocalCluster(1, 1, options={"cluster-secret": "s" * 32}, _internal=DIRECT_CLIENTS)
+    with owner, open_control_port(owner, "secret"):
+        control = RemoteCluster.find("secret")
+        with pytest.raises(LocalServerError, match=r"keep replicating.*--network-faults"):
+            control.node_action("isolate", 2)
+        assert "isolate" not in json.dumps(control.describe())
 
 
 @pytest.mark.posix

@@ -9,6 +9,7 @@ import pytest
 from clustrio.node.platforms import terminal
 from clustrio.tools.common.web import has_local_display
 from clustrio.tools.dev.browser import Browser, ColorScheme
+from clustrio.tools.discovery.remote import RemoteCluster
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.up.control.port import ControlPort
@@ -125,6 +126,18 @@ def wait_for_headline(browser: Browser, text: str) -> None:
     browser.wait_until_truthy(
         f"document.querySelector('#headline').textContent.includes({text!r})", FAILOVER_TIMEOUT_S
     )
+
+
+def test_live_page_forgets_faults_when_the_cluster_is_reset(
+    browser: Browser, control: ControlPort
+) -> None:
+    cluster = RemoteCluster(control.address)
+    cluster.node_action("pause", 2)
+    wait_for_headline(browser, "Node 2")
+    cluster.send_action("/reset")
+    browser.wait_until_truthy("document.querySelector('#advice').textContent.includes('Kill a')")
+    assert browser.text("#headline") == "All keys are available."
+    assert browser.page_errors == []
 
 
 def test_live_page_matches_cluster_when_primary_and_then_its_replica_are_killed(

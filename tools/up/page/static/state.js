@@ -41,6 +41,8 @@ export function applyEvent(state, event) {
 }
 
 function applyHello(state, event) {
+  // After a reset, nothing that has happened to the nodes applies anymore.
+  if (event.reset) Object.assign(state, initialState(), { t: event.t });
   state.nodeTimeout = event.timeout;
   state.isSendingRequests = event.sending;
   state.plan = event.plan ?? null;
