@@ -43,7 +43,9 @@ _IS_CLONE: Final = find_spec(".dev", __package__) is not None
 _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Run a local cluster": {
         "up": Subcommand(".up.cli", "start a local cluster and watch it"),
-        "run": Subcommand(".up.run", "run a command, such as pytest, with a temporary server"),
+        "run": Subcommand(
+            ".up.run", "run a command, such as pytest, with a temporary server or cluster"
+        ),
         "down": Subcommand(".up.down", "stop a local cluster"),
         "status": Subcommand(".up.status", "list the local clusters and their nodes"),
         "logs": Subcommand(".up.logs", "print the logs of a local cluster"),
@@ -65,7 +67,9 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
             for fault, kind in faults_of(SHELL).items()
             if (name := fault.replace("_", "-")) != "failover"
         },
-        "heal": Subcommand(".up.control.cli", "remove all injected faults", ("heal",)),
+        "heal": Subcommand(
+            ".up.control.cli", "remove all injected faults, or reset the cluster", ("heal",)
+        ),
         "events": Subcommand(
             ".up.control.cli", "stream cluster events as JSON (experimental)", ("events",)
         ),
@@ -93,7 +97,13 @@ SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
     name: each for group in _SUBCOMMAND_GROUPS.values() for name, each in group.items()
 }
 #: Words that other tools use. Guessing by spelling would suggest `restart`, which crashes a node.
-_SYNONYMS: Final = {"start": "up", "serve": "up", "server": "up", "exec": "run"}
+_SYNONYMS: Final = {
+    "start": "up",
+    "serve": "up",
+    "server": "up",
+    "exec": "run",
+    "reset": "heal --reset",
+}
 
 
 def help_text() -> str:
@@ -142,7 +152,9 @@ def _suggest_subcommand(typed: str) -> str:
 
     if typed in CLONE_SUBCOMMANDS:
         return " It is only available in a clone of Clustrio's repository, after `make install`."
-    name = {**admin.SYNONYMS, **_SYNONYMS}.get(typed, typed)
+    if typed in _SYNONYMS:
+        return f" Did you mean {_SYNONYMS[typed]!r}?"
+    name = admin.SYNONYMS.get(typed, typed)
     return did_you_mean(name, [*SUBCOMMANDS, *admin.SUBCOMMANDS])
 
 

@@ -21,7 +21,7 @@ from ..common.tls import TlsSettings
 from ..common.urls import has_tls_scheme, redact_credentials
 from ..common.wire import connect
 from ..discovery.membership import query_member_ports
-from ..discovery.node_names import local_cluster_at
+from ..discovery.node_names import addresses_by_number, local_cluster_at
 from ..discovery.state_files import StateFileError, find_running_cluster, running_clusters
 from .connection import (
     DEFAULT_PORT,
@@ -386,7 +386,14 @@ def cluster_urls(options: argparse.Namespace) -> list[ServerUrl]:
         return [parse_url(text) for text in typed]
     if not options.name and (url := os.environ.get("REDIS_URL")):
         # The application may keep options for its own client in the query string.
-        return [parse_url(re.sub(r"\?[^@]*$", "", url))]
+        named = parse_url(re.sub(r"\?[^@]*$", "", url))
+        # A test may have killed that node, as under `clustrio run --cluster`.
+        others = [
+            address
+            for address in addresses_by_number(named.address).values()
+            if address.port != named.address.port
+        ]
+        return [named, *map(ServerUrl, others)]
     try:
         if not running_clusters():
             raise UsageError(_NO_CLUSTER_MESSAGE)
@@ -401,7 +408,8 @@ def seed_address(options: argparse.Namespace) -> Address:
     addresses = [url.address for url in cluster_urls(options)]
     local = None if _typed_addresses(options) else local_cluster_at(addresses[0])
     if local and addresses[1:]:
-        ports = query_member_ports(local.ports, local.password, _CONNECT_TIMEOUT_S)
+        ports = [address.port for address in addresses]
+        ports = query_member_ports(ports, local.password, _CONNECT_TIMEOUT_S)
         if ports:
             return Address(addresses[0].host, ports[0])
     return _first_responding_address(addresses)

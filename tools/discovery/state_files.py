@@ -24,6 +24,8 @@ from .directories import MARKER_FILE, node_directories
 from .errors import LocalServerError
 
 DEFAULT_CLUSTER_NAME: Final = "default"
+#: Replaces the state directory. `clustrio run --cluster` sets it for its command.
+STATE_DIRECTORY_ENV_VAR: Final = "CLUSTRIO_STATE_DIR"
 _NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 _STOP_TIMEOUT_S: Final = 15.0
 
@@ -57,6 +59,8 @@ def state_directory() -> Path:
     Raises StateFileError if the temporary one belongs to another user. State files name processes
     to stop and directories to delete, so they must not even be read from there.
     """
+    if chosen := os.environ.get(STATE_DIRECTORY_ENV_VAR):
+        return Path(chosen)
     if base := os.environ.get("XDG_STATE_HOME"):
         return Path(base) / "clustrio"
     with contextlib.suppress(RuntimeError):

@@ -1,4 +1,4 @@
-"""The server behind `clustrio run` and `pytest --clustrio`, for test suites that expect Redis."""
+"""The server behind `pytest --clustrio` and a plain `clustrio run`, for suites that need Redis."""
 
 import contextlib
 from collections.abc import Iterator, Mapping
@@ -22,12 +22,10 @@ def suite_server(
 ) -> Iterator[dict[str, str]]:
     """Run a server or a cluster, and yield the environment variables that point to it.
 
-    Port 0 picks a free port. Raises PortInUseError if anything else listens on the port, because
-    test suites usually flush the server that they find there. `uses_threads` runs the nodes of a
-    cluster in this process.
+    Port 0 picks a free port. Raises PortInUseError if anything else listens on the port.
+    `uses_threads` runs the nodes of a cluster in this process.
     """
-    if any(_is_listening(host, port) for host in _LOCALHOST_ADDRESSES):
-        raise PortInUseError(port, f"port {port} is already in use")
+    reject_port_in_use(port)
     from .threads import running_nodes
 
     other_nodes = set(running_nodes)
@@ -55,6 +53,12 @@ def suite_server(
         for node in running_nodes - other_nodes:
             node.run_in_thread(lambda server: server.ignore_frozen_time())
         yield {"REDIS_URL": url, RUN_URL_ENV_VAR: url}
+
+
+def reject_port_in_use(port: int) -> None:
+    """Raise PortInUseError if a server listens on a port, because test suites would flush it."""
+    if any(_is_listening(host, port) for host in _LOCALHOST_ADDRESSES):
+        raise PortInUseError(port, f"port {port} is already in use")
 
 
 def port_in_use_message(failure: PortInUseError, option: str) -> str:

@@ -6,7 +6,6 @@ Exit codes: 0 success, 1 the cluster failed to start, 2 usage error.
 import argparse
 import contextlib
 import json
-import os
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -18,36 +17,32 @@ from ...node.platforms import UnsupportedError, detaching
 from ..common.argument_parsing import Parser, format_os_error, program_command
 from ..discovery.state_files import (
     DEFAULT_CLUSTER_NAME,
-    RunningCluster,
     StateFileError,
     claim_state_file,
     resume_hint,
-    write_state,
 )
-from ..local.cluster import PROCESSES_MODE, LocalCluster
+from ..local.cluster import LocalCluster
 from ..local.errors import LocalServerError, PortInUseError
-from ..local.internal_options import InternalOptions
 from ..local.saved_cluster import is_durable, is_self_managed
 from ..local.shape import HOST
 from . import single
 from .background import run_in_background
+from .clusters import configure_cluster, publish_cluster
 from .machine import node_timeout_for, raise_open_file_limit, resource_warnings
+from .options import (
+    CLUSTER_OPTIONS,
+    add_cluster_options,
+    given_options,
+    node_count,
+    validate_shared_options,
+)
 from .progress import StartupProgress
 
 #: The default first port. Port 7000 is avoided because macOS uses it.
 DEFAULT_FIRST_PORT: Final = 7001
 _MAX_AUTO_PORT: Final = 10_000
 _DURABLE_DIRECTIVES: Final = {"cluster-durable": "yes", "appendonly": "yes"}
-_CLUSTER_ONLY_OPTIONS: Final = (
-    "primaries",
-    "replicas",
-    "durable",
-    "network_faults",
-    "join",
-    "server",
-    "node_timeout",
-    "fresh",
-)
+_CLUSTER_ONLY_OPTIONS: Final = (*CLUSTER_OPTIONS, "durable", "network_faults", "join", "fresh")
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -57,8 +52,7 @@ def make_parser() -> argparse.ArgumentParser:
         "in the background until 'clustrio down'.",
     )
     add = parser.add_argument
-    add("--primaries", type=int, metavar="N", help="number of primaries; default: 3")
-    add("--replicas", type=int, metavar="N", help="number of replicas per primary; default: 1")
+    add_cluster_options(parser)
     add(
         "--single",
         action="store_true",
@@ -86,7 +80,12 @@ def make_parser() -> argparse.ArgumentParser:
         action="store_true",
         help="with --dir: delete the existing cluster and start over",
     )
-    _add_node_options(parser)
+    add(
+        "--network-faults",
+        action="store_true",
+        help="relay client connections, which is slower, but lets you use disconnect, partition "
+        "and slow",
+    )
     add(
         "--name",
         help="name of the cluster, for running several side by side; "
@@ -113,42 +112,17 @@ def make_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _add_node_options(parser: argparse.ArgumentParser) -> None:
-    """Add the options for what the nodes of a cluster run, and how they are connected."""
-    add = parser.add_argument
-    add("--server", metavar="COMMAND", help="run this server, such as redis-server, for every node")
-    add("--mix", action="store_true", help="use --server for every other node only")
-    add(
-        "--network-faults",
-        action="store_true",
-        help="relay client connections, which is slower, but lets you use disconnect, partition "
-        "and slow",
-    )
-    add(
-        "--node-timeout",
-        type=int,
-        metavar="MS",
-        help="how long a node can be unreachable before it is considered failed; default: 2000, "
-        "or more if the cluster is large for this machine",
-    )
-
-
 def _validate_options(options: argparse.Namespace, parser: argparse.ArgumentParser) -> None:
-    for name in _CLUSTER_ONLY_OPTIONS if options.single else ():
-        if getattr(options, name) != parser.get_default(name):
-            parser.error(f"--{name.replace('_', '-')} cannot be used with --single")
+    if options.single and (given := given_options(options, parser, _CLUSTER_ONLY_OPTIONS)):
+        parser.error(f"{given[0]} cannot be used with --single")
+    validate_shared_options(options, parser)
     for name in ("durable", "join"):
         if getattr(options, name) and options.server is not None:
             parser.error(f"--{name} requires Clustrio nodes and cannot be used with --server")
-    if options.mix and options.server is None:
-        parser.error("--mix needs --server")
     if options.fresh and options.dir is None:
         parser.error("--fresh needs --dir")
     if options.port != "auto" and not options.port.isdigit():
         parser.error("--port needs a number, or 'auto'")
-    for text in options.set:
-        if "=" not in text:
-            parser.error(f"--set needs DIRECTIVE=VALUE, not {text!r}")
 
 
 def _directives_from_options(options: argparse.Namespace) -> dict[str, str]:
@@ -183,25 +157,16 @@ def _start_cluster(options: argparse.Namespace) -> LocalCluster:
     port = DEFAULT_FIRST_PORT if is_automatic else int(options.port)
     with StartupProgress(is_shown=not options.json) as progress:
         while True:
-            cluster = LocalCluster(
-                options.primaries,
-                options.replicas,
-                mode=PROCESSES_MODE,
-                server=options.server,
-                mix=options.mix,
+            cluster = configure_cluster(
+                options,
+                _directives_from_options(options),
+                relays_clients=options.network_faults,
+                on_startup_poll=progress.update_node,
                 join=options.join,
                 port=port,
                 directory=options.dir,
                 fresh=options.fresh,
-                node_timeout_ms=options.node_timeout,
                 like_redis=False,
-                options=_directives_from_options(options),
-                _internal=InternalOptions(
-                    clients_bypass_relay=not options.network_faults,
-                    reports_gossip_events=True,
-                    default_node_timeout_ms=options.default_node_timeout,
-                    on_startup_poll=progress.update_node,
-                ),
             )
             try:
                 cluster.start()
@@ -229,10 +194,8 @@ def main(arguments: Sequence[str]) -> int:
     elif options.durable and options.primaries == 1 and options.replicas is None:
         # There is no other shard that could supply the third voter.
         options.replicas = 2
-    replicas = 1 if options.replicas is None else options.replicas
-    count = 1 if options.single else (options.primaries or 3) * (1 + replicas)
-    options.default_node_timeout = node_timeout_for(count)
-    for line in resource_warnings(count, options.node_timeout or options.default_node_timeout):
+    count = 1 if options.single else node_count(options)
+    for line in resource_warnings(count, options.node_timeout or node_timeout_for(count)):
         print(line, file=sys.stderr)
     if not options.detach:
         return _run(options, lambda: None)
@@ -270,19 +233,14 @@ def _run_until_stopped(options: argparse.Namespace, on_ready: Callable[[], None]
 
 
 def _serve_cluster(options: argparse.Namespace, path: Path, on_ready: Callable[[], None]) -> None:
-    from .control.port import open_control_port
     from .live import show_live_view
     from .page.cli import show_page
-
-    def record() -> None:
-        write_state(path, _running_cluster_record(cluster, path.stem, os.getpid()))
 
     started_s = time.monotonic()
     with (
         closing(_start_cluster(options)) as cluster,
-        open_control_port(cluster, path.stem, host=options.bind, on_nodes=record) as control,
+        publish_cluster(cluster, path, options.bind) as control,
     ):
-        record()
         # Keep the cluster running even if the reader has closed the pipe.
         with contextlib.suppress(BrokenPipeError):
             _print_ready_message(cluster, path.stem, options, time.monotonic() - started_s)
@@ -290,13 +248,6 @@ def _serve_cluster(options: argparse.Namespace, path: Path, on_ready: Callable[[
                 show_page(control)
         on_ready()
         show_live_view(cluster, control)
-
-
-def _running_cluster_record(cluster: LocalCluster, name: str, owner_pid: int) -> RunningCluster:
-    ports = [node.port for node in cluster.nodes]
-    return RunningCluster(
-        name, owner_pid, str(cluster.directory), ports, cluster.primaries, cluster.password
-    )
 
 
 def _print_ready_message(

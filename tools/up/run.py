@@ -1,15 +1,23 @@
-"""`clustrio run`: run a command, such as a test suite, with a temporary server."""
+"""`clustrio run`: run a command, such as a test suite, with a temporary server or cluster."""
 
 import argparse
+import contextlib
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from ...node.platforms import shell
 from ..common.argument_parsing import Parser, format_os_error
+from ..discovery.state_files import STATE_DIRECTORY_ENV_VAR, claim_state_file
 from ..local.errors import LocalServerError, PortInUseError
-from ..local.suite_server import port_in_use_message, suite_server
+from ..local.suite_server import (
+    RUN_URL_ENV_VAR,
+    port_in_use_message,
+    reject_port_in_use,
+    suite_server,
+)
+from .options import CLUSTER_OPTIONS, add_cluster_options, given_options, validate_shared_options
 from .single import DEFAULT_PORT
 
 #: The exit codes of env(1) and timeout(1), which test runners don't use for their own results.
@@ -32,10 +40,16 @@ def make_parser() -> argparse.ArgumentParser:
     add(
         "--port",
         type=int,
-        default=DEFAULT_PORT,
-        help=f"the port to listen on, or 0 for any free port; default: {DEFAULT_PORT}",
+        help="the first port to listen on, or 0 for any free port; "
+        f"default: {DEFAULT_PORT}, or 0 with --cluster",
     )
-    add("--cluster", action="store_true", help="start a cluster of three primaries")
+    add(
+        "--cluster",
+        action="store_true",
+        help="start a cluster that the command can break with 'clustrio kill' and the other "
+        "faults; REDIS_NODES lists its nodes",
+    )
+    add_cluster_options(parser)
     add(
         "--set",
         action="append",
@@ -53,24 +67,58 @@ def main(arguments: Sequence[str]) -> int:
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     if not command:
         parser.error("a command is required, as in 'clustrio run -- pytest'")
-    for text in options.set:
-        if "=" not in text:
-            parser.error(f"--set needs DIRECTIVE=VALUE, not {text!r}")
+    if not options.cluster and (given := given_options(options, parser, CLUSTER_OPTIONS)):
+        parser.error(f"{given[0]} needs --cluster")
+    validate_shared_options(options, parser)
     directives = dict(text.split("=", 1) for text in options.set)
     if "port" in directives:
         parser.error("use --port to choose the port")
+    start = _suite_cluster if options.cluster else _single_server
     try:
-        with (
-            shell.exiting_on_signals(),
-            suite_server(
-                options.port, is_cluster=options.cluster, directives=directives
-            ) as extra_environment,
-        ):
-            return _run_user_command(command, {**os.environ, **extra_environment})
+        with shell.exiting_on_signals(), start(options, directives) as variables:
+            environment = {**os.environ, **variables}
+            return _run_user_command(command, environment, kills_descendants=options.cluster)
     except PortInUseError as failure:
         return _print_error(port_in_use_message(failure, "--port"), _EXIT_SERVER_FAILED)
     except LocalServerError as failure:
         return _print_error(str(failure), _EXIT_SERVER_FAILED)
+
+
+def _single_server(
+    options: argparse.Namespace, directives: Mapping[str, str]
+) -> contextlib.AbstractContextManager[dict[str, str]]:
+    port = DEFAULT_PORT if options.port is None else options.port
+    return suite_server(port, is_cluster=False, directives=directives)
+
+
+@contextlib.contextmanager
+def _suite_cluster(
+    options: argparse.Namespace, directives: Mapping[str, str]
+) -> Iterator[dict[str, str]]:
+    """Run a cluster, and yield the environment variables that point to it."""
+    # Imported lazily, so that a single server starts sooner.
+    import sysconfig
+
+    from .clusters import configure_cluster, publish_cluster
+    from .machine import raise_open_file_limit
+
+    reject_port_in_use(options.port or 0)
+    raise_open_file_limit()
+    cluster = configure_cluster(
+        options, directives, relays_clients=True, port=options.port or None, like_redis=True
+    )
+    with contextlib.closing(cluster.start()):
+        # With a state directory of its own, the command finds no other cluster, nobody else finds
+        # this one, and the state is removed together with the nodes' files.
+        os.environ[STATE_DIRECTORY_ENV_VAR] = str(cluster.directory / "state")
+        with claim_state_file(None) as state_file, publish_cluster(cluster, state_file):
+            yield {
+                "REDIS_URL": cluster.url,
+                "REDIS_NODES": ",".join(cluster.addresses),
+                RUN_URL_ENV_VAR: cluster.url,
+                # The command must find `clustrio`, even if its virtual environment isn't active.
+                "PATH": os.pathsep.join([*os.get_exec_path(), sysconfig.get_path("scripts")]),
+            }
 
 
 def _print_error(message: str, exit_code: int) -> int:
@@ -78,10 +126,12 @@ def _print_error(message: str, exit_code: int) -> int:
     return exit_code
 
 
-def _run_user_command(command: Sequence[str], environment: Mapping[str, str]) -> int:
+def _run_user_command(
+    command: Sequence[str], environment: Mapping[str, str], *, kills_descendants: bool
+) -> int:
     """Run a command, and return its exit code as a shell would."""
     try:
-        return shell.run_in_foreground(command, environment)
+        return shell.run_in_foreground(command, environment, kills_descendants=kills_descendants)
     except FileNotFoundError:
         return _print_error(f"command not found: {command[0]}", _EXIT_COMMAND_NOT_FOUND)
     except OSError as failure:

@@ -49,6 +49,9 @@ the same for the source of an import
 .B CLUSTRIO_USER
 the ACL user
 .TP
+.B CLUSTRIO_STATE_DIR
+the directory that lists the running local clusters; "clustrio run --cluster" sets it
+.TP
 .B NO_COLOR
 if set, colors are disabled
 .SH EXIT STATUS
