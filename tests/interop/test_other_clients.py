@@ -2,7 +2,7 @@
 and valkey-glide. Each runs in a subprocess.
 
 All except redis-py are installed into a temporary directory once per test run. Without network
-access their tests are skipped, unless CLUSTRIO_REQUIRE_CLIENTS=1.
+access their tests are skipped, unless CLUSTRIO_REQUIRE_CLIENTS=1, which CI sets.
 """
 
 import os
@@ -25,13 +25,16 @@ from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_while_pending
 
 from ..support.servers import start_clustrio
+from ..support.waiting import GENEROUS_TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 
 REQUIRE_VARIABLE: Final = "CLUSTRIO_REQUIRE_CLIENTS"
-INSTALL_TIMEOUT_S: Final = 40
+INSTALL_TIMEOUT_S: Final = 120
 CLIENT_TIMEOUT_S: Final = 30
 GUIDE: Final = Path(__file__).resolve().parents[2] / "docs/pages/develop/application.md"
+TESTING_GUIDE: Final = GUIDE.parents[1] / "testing/other-languages.md"
+NPM_PACKAGES: Final = ("ioredis@6.2.0", "redis@6.4.0")
 
 #: Every client runs the same steps: many keys, counters, a moved slot and a migrating slot.
 IOREDIS_SCRIPT: Final = """
@@ -214,9 +217,7 @@ def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
             skip_unless_required(f"no {program} on PATH")
     directory = tmp_path_factory.mktemp("npm")
     quiet = ("--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error")
-    install(
-        ("npm", "install", *quiet, "--prefix", str(directory), "ioredis@6", "redis@6"), directory
-    )
+    install(("npm", "install", *quiet, "--prefix", str(directory), *NPM_PACKAGES), directory)
     return directory
 
 
@@ -341,12 +342,16 @@ def test_ioredis_get_of_missing_key_is_filled_by_read_through_source(node_module
             assert reader.communicate(timeout=CLIENT_TIMEOUT_S)[0] == b"Ann\n"
 
 
+def read_example(page: Path, language: str) -> str:
+    found = re.search(rf"^```{language}\n(.*?)^```", page.read_text("utf-8"), re.M | re.S)
+    assert found is not None
+    return found[1]
+
+
 def run_example(language: str, program: str, port: int, directory: Path) -> bytes:
     """Run an example from the application guide, and return its output."""
-    found = re.search(rf"^```{language}\n(.*?)^```", GUIDE.read_text("utf-8"), re.M | re.S)
-    assert found is not None
     path = directory / f"example-{language}"
-    path.write_text(found[1].replace("7001", str(port)))
+    path.write_text(read_example(GUIDE, language).replace("7001", str(port)))
     return subprocess.check_output((program, path), timeout=CLIENT_TIMEOUT_S)
 
 
@@ -354,6 +359,23 @@ def test_ioredis_example_in_the_guide_reads_its_key(
     flushed_nodes: list[Node], node_modules: Path
 ) -> None:
     assert run_example("javascript", "node", flushed_nodes[0].port, node_modules) == b"hello\n"
+
+
+def test_node_test_example_survives_its_faults_under_clustrio_run(node_modules: Path) -> None:
+    example = read_example(TESTING_GUIDE, "javascript")
+    assert len(example.splitlines()) <= 30
+    (node_modules / "failover.test.js").write_text(example)
+    node = ("node", "--test", "--test-concurrency=1", "--test-reporter=tap")
+    done = subprocess.run(
+        (sys.executable, "-m", "clustrio", "run", "--cluster", "--", *node),
+        cwd=node_modules,
+        capture_output=True,
+        text=True,
+        timeout=GENEROUS_TIMEOUT_S,
+        check=False,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "# pass 2\n" in done.stdout
 
 
 def test_phpredis_example_in_the_guide_reads_its_key(
