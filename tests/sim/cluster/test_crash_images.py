@@ -38,7 +38,7 @@ Write = list[bytes]
 ROUNDS: list[list[Write]] = [
     [[b"a" * 1100, b"b"], [b"c"]],
     [[bytes(1100)], [b"d", b"e" * 600], [b"f"]],
-    [[b"g"], [bytes(600), b"h"], [b"i" * 600, bytes(1101), b"j"]],
+    [[b"g"], [bytes(600), b"h"], [b"i" * 600, bytes(1101), b"j#CRC:7:0:0000abcd\r\n"]],
 ]
 LATER_ROUNDS: list[list[Write]] = [[[b"u" * 1100, b"v"]], [[b"w" * 600], [b"x"]]]
 
