@@ -65,3 +65,17 @@ def test_only_its_own_setting_makes_a_restarted_primary_wait(
     primary = cluster.nodes[0]
     primary.restart(cluster_fast_failover=setting)
     assert least_s <= seconds_until_ok(cluster, primary) <= most_s
+
+
+def test_primary_serves_once_the_others_have_restarted_too(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(0, 0, 0, **LIKE_REDIS)
+    first, *others = cluster.nodes
+    for node in cluster.nodes:
+        node.kill()
+    first.start()
+    cluster.run(3)
+    for node in others:
+        node.start()
+    assert seconds_until_ok(cluster, first) < 1
