@@ -4,13 +4,14 @@ Suppose A crashes, A1 replaces it within a second, and then A1 fails too. A rest
 replica of A1, but can't connect to it, so `eligibility` would make it wait for A1. Redis wouldn't
 have replaced A so soon, and A would be serving again. To avoid that outage, A may be elected if:
 
-1. A had crashed or was cut off. A shutdown or a manual failover counts as a handover, after which
-   A1's writes must not be rolled back.
+1. A had crashed or was cut off. A shutdown counts as a handover, after which A1's writes must not
+   be rolled back.
 2. A1 runs Clustrio, so that it saves the rolled-back writes in a set-aside file when it returns.
 3. A1 is still silent. Its FAIL flag doesn't prove that, because the flag outlasts a node's return.
 4. All working nodes run Clustrio, because other voters don't check the next rule.
-5. The voters confirm that A1 was still *new* when it failed. After the node timeout, Redis would
-   have promoted A1 too, and electing A would roll back writes that Redis keeps.
+5. The voters confirm that A1 was still *new* when it failed: they elected it after a fast failure,
+   and the node timeout hasn't passed since. Otherwise, Redis would have promoted A1 too, and
+   electing A would roll back writes that Redis keeps.
 """
 
 from typing import Final
@@ -38,17 +39,20 @@ def may_stand(turn: GossipTurn, successor: Node) -> bool:
     )
 
 
-def record_new_primary(turn: GossipTurn, primary: Node, former: Node) -> None:
-    """Remember in nodes.conf that a primary is new, if it has replaced a failed one (rule 5)."""
-    # If the claim arrives late, the former primary has already returned, but our vote remains.
-    if former.is_failing or no_failover_promises.may_have_voted_to_replace(former):
-        _save_new_primaries(turn, new_primary_ids(turn.state) | {primary.node_id})
+def record_vote(turn: GossipTurn, candidate: Node, *, is_early: bool) -> None:
+    """Remember in nodes.conf whether a candidate will be new if it wins (rule 5)."""
+    node_ids = new_primary_ids(turn.state) - {candidate.node_id}
+    if is_early:
+        node_ids.add(candidate.node_id)
+    _save_new_primaries(turn, node_ids)
 
 
 def expire_new_primaries(turn: GossipTurn) -> None:
     """Stop regarding a primary as new once it has shown a sign of life after the time limit."""
     duration_ms = max(turn.config.node_timeout_ms, _NEW_PRIMARY_MIN_MS)
     for node_id in new_primary_ids(turn.state):
+        if _may_have_won_unnoticed(turn.state, node_id):
+            continue
         node = turn.state.slot_owners.get(node_id)
         if node is not None:
             ends_at = (node.promotion_seen_at or node.created_at) + duration_ms
@@ -62,13 +66,21 @@ def expire_new_primaries(turn: GossipTurn) -> None:
         _save_new_primaries(turn, new_primary_ids(turn.state) - {node_id})
 
 
+def _may_have_won_unnoticed(state: ClusterState, candidate_id: str) -> bool:
+    """Return whether a candidate with our vote is still a replica, so that its claim may follow."""
+    candidate = state.find_member(candidate_id)
+    primary = None if candidate is None else state.primary_of(candidate)
+    return primary is not None and no_failover_promises.may_have_voted_to_replace(primary)
+
+
 def new_primary_ids(state: ClusterState) -> set[str]:
     """Return the IDs of the primaries that a former primary may still replace."""
     return set(state.extra_vars.get(NEW_PRIMARIES_VAR, "").split(",")) - {""}
 
 
 def _save_new_primaries(turn: GossipTurn, node_ids: set[str]) -> None:
-    turn.state.extra_vars[NEW_PRIMARIES_VAR] = ",".join(sorted(node_ids))
-    if not node_ids:
-        del turn.state.extra_vars[NEW_PRIMARIES_VAR]
+    if node_ids:
+        turn.state.extra_vars[NEW_PRIMARIES_VAR] = ",".join(sorted(node_ids))
+    else:
+        turn.state.extra_vars.pop(NEW_PRIMARIES_VAR, None)
     turn.schedule_save()

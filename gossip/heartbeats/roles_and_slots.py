@@ -11,7 +11,6 @@
 from ..actions import epochs
 from ..actions.packets import send_updates
 from ..actions.roles import record_role
-from ..elections import former_primaries
 from ..failure_detection import recovery
 from ..model import events
 from ..model.state import ClusterState, Link, Node, bitmap_to_mask
@@ -37,7 +36,6 @@ def process_role_and_slots(turn: GossipTurn, link: Link, sender: Node, header: H
     primary = state.shard_primary(sender)
     if had_slots and sender.is_replica and primary is not None and primary is not state.myself:
         _pass_slots_to_successor(turn, primary, header)
-        former_primaries.record_new_primary(turn, primary, sender)
         return
     if primary is not None and not has_unchanged_slots(state, primary, header):
         _process_changed_slots(turn, sender, header)

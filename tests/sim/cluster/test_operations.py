@@ -49,17 +49,25 @@ def test_crashed_primary_serves_if_its_successor_does_not_return(
     assert serves_within(cluster, primary, 4)
 
 
-def test_primary_that_has_handed_over_waits_for_its_successor(
-    simulate: SimulatedClusterFactory,
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_crashed_primary_waits_for_a_successor_that_redis_would_have_elected_too(
+    simulate: SimulatedClusterFactory, is_forced: bool
 ) -> None:
-    cluster, primary, replica = start(simulate, cluster_node_timeout=2000, appendonly="yes")
-    # The former primary can't authenticate, so it never gets its successor's writes.
-    assert primary.call("CONFIG", "SET", "masterauth", "wrong", "masteruser", "nobody") == b"OK"
-    assert replica.call("CLUSTER", "FAILOVER") == b"OK"
-    assert cluster.run_until(lambda: not primary.is_primary, 1)
+    cluster, primary, replica = start(
+        simulate, cluster_node_timeout=2000, cluster_fast_failover="no", appendfsync="always"
+    )
+    primary.kill()
+    if is_forced:
+        assert replica.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    assert serves_within(cluster, replica, 5)
     assert replica.call("SET", KEY, "new") == b"OK"
+    cluster.run(1)
     replica.kill()
-    assert not cluster.run_until(lambda: primary.is_primary, 15)
+    primary.start()
+    cluster.run(15)
+    replica.start()
+    assert cluster.run_until_healthy()
+    assert cluster.call("GET", KEY) == b"new"
 
 
 def test_voter_with_a_full_disk_refuses_its_vote_and_keeps_its_keys(
