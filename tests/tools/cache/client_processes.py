@@ -4,12 +4,14 @@ import contextlib
 import json
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from typing import Final
 
 import trio
 
 from clustrio import Cache
+from clustrio.tools.cache.storage import leases
 
 _LOADER_DURATION_S: Final = 0.2
 _TIMEOUT_S: Final = 60.0
@@ -48,12 +50,42 @@ async def _run_clients(url: str, key: str, clients: int, hangs: bool) -> None:
     print(json.dumps([correct_count, load_count]), flush=True)
 
 
+async def _run_failing_clients(url: str, key: str, clients: int) -> None:
+    """Print the number of clients that got their own exception, and the times of all calls."""
+    correct_count = 0
+    calls = list[tuple[float, float]]()
+    async with Cache(url, timeout="1m") as cache:
+
+        @cache.of("failing:{key}", hard_timeout="1h")
+        async def value(key: str, _client: int) -> str:
+            started_at = time.perf_counter()
+            await trio.sleep(0.001)
+            calls.append((started_at, time.perf_counter()))
+            raise ConnectionError(_client)
+
+        async def request(client: int) -> None:
+            nonlocal correct_count
+            # Callers that start at the same time would share their first request.
+            await trio.sleep(client / 1000)
+            try:
+                await value(key, client)
+            except ConnectionError as failure:
+                correct_count += failure.args == (client,)
+
+        print("ready", flush=True)
+        await trio.to_thread.run_sync(sys.stdin.readline)
+        async with trio.open_nursery() as nursery:
+            for client in range(clients):
+                nursery.start_soon(request, client)
+    print(json.dumps([correct_count, calls]), flush=True)
+
+
 class ClientProcess:
     """A handle to a child process that runs many clients."""
 
-    def __init__(self, url: str, key: str, clients: int, *, hangs: bool = False) -> None:
-        """If `hangs` is true, the loader never returns."""
-        args = [url, key, str(clients), "hangs" if hangs else ""]
+    def __init__(self, url: str, key: str, clients: int, loader: str = "returns") -> None:
+        """`loader` is what the loader does: "returns", "hangs" or "raises"."""
+        args = [url, key, str(clients), loader]
         self.process = subprocess.Popen(
             [sys.executable, "-m", "clustrio.tests.tools.cache.client_processes", *args],
             stdin=subprocess.PIPE,
@@ -98,8 +130,13 @@ def running_client_processes(*processes: ClientProcess) -> Iterator[Sequence[Cli
 
 def main() -> None:
     """Run the clients of one `ClientProcess`."""
-    url, key, clients, hangs = sys.argv[1:]
-    trio.run(_run_clients, url, key, int(clients), bool(hangs))
+    url, key, clients, loader = sys.argv[1:]
+    if loader == "raises":
+        # A process that a busy machine delays must not lose its lease.
+        setattr(leases, "LOAD_LEASE_MS", 60_000)  # noqa: B010
+        trio.run(_run_failing_clients, url, key, int(clients))
+    else:
+        trio.run(_run_clients, url, key, int(clients), loader == "hangs")
 
 
 if __name__ == "__main__":

@@ -3,12 +3,10 @@
 from collections.abc import Mapping
 from typing import cast
 
-import pytest
 import trio
 import trio.testing
 
 from clustrio import ABSENT
-from clustrio.tools.cache.errors import CacheError
 from clustrio.tools.cache.storage.batches import LoadBatcher
 
 
@@ -39,15 +37,16 @@ async def test_concurrent_cache_loads_are_combined_into_one_batch() -> None:
     assert found == {1: "row 1", 2: "row 2", 3: ABSENT, 4: "row 4"}
 
 
-async def test_cancelled_batch_load_raises_cache_error_instead_of_returning_absent(
+async def test_another_caller_loads_the_batch_if_its_first_caller_is_cancelled(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     started = trio.Event()
 
     async def load(ids: list[object]) -> Mapping[object, object]:
         started.set()
-        await trio.Event().wait()
-        return {}
+        if 1 in ids:
+            await trio.sleep_forever()
+        return dict.fromkeys(ids, "row")
 
     batches = LoadBatcher(load)
     leaving = trio.CancelScope()
@@ -57,8 +56,7 @@ async def test_cancelled_batch_load_raises_cache_error_instead_of_returning_abse
             await batches.load(1)
 
     async def stay() -> None:
-        with pytest.raises(CacheError, match="cancelled"):
-            await batches.load(2)
+        assert await batches.load(2) == "row"
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(leave)

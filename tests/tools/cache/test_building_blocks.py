@@ -128,7 +128,12 @@ def test_cache_entry_derives_age_and_freshness_from_remaining_ttl() -> None:
     )
     data = pack_entry(EntryKind.VALUE, TOKEN, body)
     fresh = parse_entry_untrusted(data, 12_000)
-    assert (fresh.kind, fresh.write_token, fresh.age_ms, fresh.remaining_fresh_ms) == (
+    assert (
+        fresh.kind,
+        fresh.write_id[-WRITE_TOKEN_BYTES:],
+        fresh.age_ms,
+        fresh.remaining_fresh_ms,
+    ) == (
         EntryKind.VALUE,
         TOKEN,
         3_000,

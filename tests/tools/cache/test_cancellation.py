@@ -6,8 +6,8 @@ import asyncio  # noqa: TID251
 import math
 import socket
 import struct
-import traceback
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
+from typing import Any
 
 import anyio
 import anyio.lowlevel
@@ -23,26 +23,27 @@ pytestmark = pytest.mark.slow
 SERVERS = ["clustrio"]
 
 
-async def run_on_asyncio(function: Callable[[], Awaitable[None]]) -> None:
-    await trio.to_thread.run_sync(anyio.run, function)
-
-
-async def test_cancelled_loader_raises_cache_error_and_later_loads_succeed(url: str) -> None:
+@pytest.mark.parametrize("stale", [0, "1h"])
+def test_loader_that_awaits_a_cancelled_task_only_fails_its_own_caller(
+    url: str, stale: Any
+) -> None:
     async def main() -> None:
         async with Cache(url, timeout="1m") as cache:
 
-            @cache.of("cancelled:{id}", ttl="1m")
+            @cache.of("cancelled:{id}", ttl="1m", stale=stale)
             async def value(id: int) -> int:
                 if id == 0:
-                    # As if it had waited for a task that was cancelled.
-                    raise anyio.get_cancelled_exc_class()
+                    raise asyncio.CancelledError
                 return id
 
-            with pytest.raises(CacheError, match="cancelled"):
+            error = CacheError if stale else asyncio.CancelledError
+            with pytest.raises(error):
                 await value(0)
+            with pytest.raises(error):
+                await value.get_many([0])
             assert await value(1) == 1
 
-    await run_on_asyncio(main)
+    asyncio.run(main())
 
 
 async def test_cache_close_can_be_cancelled_during_write_behind_flush(url: str) -> None:
@@ -80,30 +81,6 @@ async def test_closing_cache_fails_callers_waiting_for_another_process_to_load(u
             callers.start_soon(call)
             await wait_until(lambda: ours.stats.waits)
         nursery.cancel_scope.cancel()
-
-
-async def test_loader_error_reaches_each_caller_without_growing_traceback(url: str) -> None:
-    lengths = []
-    async with Cache(url, timeout="1m") as cache:
-
-        @cache.of("broken:{id}", ttl="1m")
-        async def value(id: int) -> int:
-            await trio.lowlevel.checkpoint()
-            raise OSError("the database is down")
-
-        async def call() -> None:
-            try:
-                await value(1)
-            except OSError as failure:
-                frames = traceback.extract_tb(failure.__traceback__)
-                assert frames[-1].name == "value"
-                lengths.append(len(frames))
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(50):
-                nursery.start_soon(call)
-    assert len(lengths) == 50
-    assert max(lengths) < 30
 
 
 async def test_cache_is_bypassed_if_server_resets_connection_in_tls_handshake() -> None:
@@ -151,7 +128,7 @@ def test_loader_stops_using_an_ignored_argument_before_its_cancelled_caller_cont
 ) -> None:
     cache, in_use = Cache(url, timeout="1m"), set[str]()
 
-    @cache.of(backend + " borrowed", retry_delay="1h")
+    @cache.of(backend + " borrowed")
     async def value(_session: str) -> str:
         in_use.add(_session)
         try:
@@ -186,7 +163,7 @@ def test_loader_can_clean_up_after_asyncio_has_cancelled_its_caller(url: str) ->
     cache, events = Cache(url, timeout="1m"), list[str]()
 
     async def main() -> None:
-        @cache.of("cleanup", retry_delay="1h")
+        @cache.of("cleanup")
         async def value(_timeout: asyncio.Timeout | None) -> str:
             if _timeout is not None:
                 _timeout.reschedule(0)
@@ -223,4 +200,19 @@ async def test_queued_load_does_not_start_after_its_caller_is_cancelled(cache: C
         await wait_until(lambda: value.stats.loads == 2)
         nursery.cancel_scope.cancel()
     may_finish.set()
-    assert (await value(3), await value(1), started) == (3, 1, [1, 3])
+    assert (await value(3), await value(1), started) == (3, 1, [1, 3, 1])
+
+
+async def test_load_with_stale_fills_the_cache_after_its_caller_is_cancelled(cache: Cache) -> None:
+    may_finish = trio.Event()
+
+    @cache.of("impatient", stale="1h")
+    async def value() -> int:
+        scope.cancel()
+        await may_finish.wait()
+        return 5
+
+    with trio.CancelScope() as scope:
+        await value()
+    may_finish.set()
+    assert (scope.cancelled_caught, await value(), value.stats.loads) == (True, 5, 1)

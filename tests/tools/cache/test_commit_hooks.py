@@ -31,6 +31,11 @@ class Note(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
 
 
+class Country(Base):
+    __tablename__ = "countries"
+    code: Mapped[str] = mapped_column(primary_key=True)
+
+
 def test_invalidate_on_commit_fires_only_on_outer_sqlalchemy_commit(url: str) -> None:
     engine = create_engine("sqlite://", poolclass=StaticPool)
     Base.metadata.create_all(engine)
@@ -77,6 +82,36 @@ async def test_commit_invalidates_async_function_of_the_blocking_cache(cache: Ca
         session.commit()
     engine.dispose()
     assert await text(1) == 2
+
+
+@pytest.mark.parametrize(
+    ("key", "arguments", "message"),
+    [
+        ("a:{id}:{language}", [Row], "one argument"),
+        ("b:{id}", [Row(id=1)], "not a Django or SQLAlchemy model"),
+        ("c:{id}", [dict], "not a Django or SQLAlchemy model"),
+        ("d:{id}", [Country], "has no `id`"),
+        ("e:{id}", [Country, "code"], "must be a function"),
+    ],
+)
+def test_invalidate_on_commit_rejects_a_registration_that_cannot_work(
+    key: str, arguments: list[Any], message: str
+) -> None:
+    load: Any = (lambda id, language="en": id) if "language" in key else (lambda id: id)
+    with pytest.raises(TypeError, match=message):
+        Cache("memory:").of(key)(load).invalidate_on_commit(*arguments)
+
+
+def test_ignored_argument_is_not_needed_to_change_a_value() -> None:
+    with Cache("memory:") as cache:
+        price: Any = cache.of("price:{id}")(lambda id, _session: _session)
+        assert price(1, "old") == "old"
+        price.invalidate(id=1)
+        assert price(1, "new") == "new"
+        price.set(1, "set")
+        assert (price(1, "unused"), price.key(1)) == ("set", "price:1")
+        with pytest.raises(TypeError, match="'id'"):
+            price.invalidate(_session="only")
 
 
 async def test_cache_outbox_invalidates_listed_keys_and_tags(cache: Cache) -> None:

@@ -5,11 +5,13 @@ import unittest
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from attrs import frozen
 from django.db import connections, transaction
+from django.db.models.signals import post_save
 from django.test import TestCase
 from django.utils import timezone, translation
 from flask import Flask, g
@@ -198,6 +200,47 @@ def test_cached_function_shows_uncommitted_change_only_to_own_transaction(shop: 
     assert shop.price(5) == 25
     product.delete()
     assert shop.price.get_many([5]) == {5: ABSENT}
+
+
+@pytest.mark.parametrize("block", [transaction.atomic, nullcontext])
+def test_invalidation_precedes_the_applications_earlier_hooks(shop: Shop, block: Any) -> None:
+    seen = []
+
+    def notify() -> None:
+        seen.append(shop.price(5))
+        raise ConnectionError("the broker is down")
+
+    product = shop.model.objects.create(id=5, price=30)
+    wait_for(lambda: shop.price(5) == shop.cached_price(5) == 30)
+    post_save.connect(lambda **_: transaction.on_commit(notify), sender=shop.model, weak=False)
+    shop.price.invalidate_on_commit(shop.model)
+    product.price = 25
+
+    def save() -> None:
+        if block is transaction.atomic:
+            transaction.on_commit(notify)
+        product.save()
+
+    with pytest.raises(ConnectionError), block():
+        save()
+    assert (seen, shop.price(5)) == ([25], 25)
+
+
+@pytest.mark.parametrize(
+    "private", [{}, {"run_on_commit": None}, {"run_on_commit": [1, 2]}], ids=str
+)
+def test_hook_is_registered_even_if_djangos_private_list_changes(private: dict[str, Any]) -> None:
+    hooks = list[object]()
+    connection = SimpleNamespace(
+        on_commit=hooks.append,
+        in_atomic_block=True,
+        commit_on_exit=True,
+        atomic_blocks=[],
+        **private,
+    )
+    transactions.on_commit_first(connection, print)
+    assert hooks == [print]
+    assert private.get("run_on_commit") in (None, [1, 2])
 
 
 def test_write_through_in_rolled_back_django_transaction_is_not_cached(shop: Shop) -> None:

@@ -109,6 +109,7 @@ async def test_cache_loader_is_paused_only_by_outage_errors() -> None:
             "page:{id}",
             ttl="1h",
             retry_delay="1h",
+            failure_threshold=10,
             outage_if=lambda error: isinstance(error, HttpError) and error.status == 503,
         )
         async def page(id: int) -> int:
@@ -144,20 +145,17 @@ async def test_absent_if_error_replaces_stale_value_with_absent() -> None:
 
 
 @pytest.mark.parametrize("error", [KeyError, ValueError, TimeoutError])
-async def test_load_many_retries_ids_separately_unless_error_is_outage(
+async def test_failed_load_many_fails_its_batch_unless_the_error_means_absent(
     error: type[Exception],
 ) -> None:
-    calls = 0
     async with Cache("memory:") as cache:
 
-        @cache.of("row:{id}", ttl="1h", absent_ttl="1h", retry_delay="1h", absent_if=KeyError)
+        @cache.of("row:{id}", ttl="1h", absent_ttl="1h", absent_if=KeyError)
         async def row(id: int) -> int | Absent:
             raise AssertionError("load_many serves single calls, too")
 
         @row.load_many
         async def rows(ids: list[object]) -> Mapping[object, int]:
-            nonlocal calls
-            calls += 1
             if 3 in ids:
                 raise error
             return dict.fromkeys(ids, 10)
@@ -167,10 +165,7 @@ async def test_load_many_retries_ids_separately_unless_error_is_outage(
             return
         with pytest.raises(error):
             await row.get_many([1, 2, 3])
-        if error is TimeoutError:
-            assert calls == 1
-        else:
-            assert await row.get_many([1, 2]) == {1: 10, 2: 10}
+        assert await row.get_many([1, 2]) == {1: 10, 2: 10}
 
 
 def test_absent_if_rejects_list_with_type_error() -> None:

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 
 import anyio
 import msgspec
@@ -100,38 +99,64 @@ async def test_value_invalidated_during_its_load_is_not_stored(url: str) -> None
         assert await row(1) == "new"
 
 
+async def test_waiter_does_not_receive_a_value_invalidated_before_its_call(cache: Cache) -> None:
+    gates = [trio.Event(), trio.Event()]
+    answers = list[int]()
+
+    @cache.of("outdated")
+    async def number() -> int:
+        load = number.stats.loads - 1
+        await gates[min(load, 1)].wait()
+        return load
+
+    async def load_outdated() -> None:
+        assert await number() == 0
+        # This wakes the waiter before the second load has a value.
+        await number.invalidate()
+        await wait_until(lambda: number.stats.loads == 3 or len(answers))
+        gates[1].set()
+
+    async def wait() -> None:
+        answers.append(await number())
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(load_outdated)
+        await wait_until(lambda: number.stats.loads == 1)
+        await number.invalidate()
+        nursery.start_soon(wait)
+        await wait_until(lambda: number.stats.loads == 2)
+        nursery.start_soon(wait)
+        await wait_until(lambda: number.stats.waits)
+        gates[0].set()
+    assert sorted(answers) == [1, 2]
+
+
 async def test_cache_caller_is_not_starved_by_repeated_invalidations(url: str) -> None:
-    gates = [trio.Event(), trio.Event(), trio.Event()]
-    started = [trio.Event(), trio.Event(), trio.Event()]
+    may_finish = trio.Event()
     async with open_cache(url) as cache, open_cache(url) as other, trio.open_nursery() as nursery:
 
-        @cache.of("restless:{id}", ttl="1m")
+        @cache.of("restless:{id}", ttl="1m", tags=["restless"])
         async def number(id: int) -> int:
             load = number.stats.loads - 1
-            started[load].set()
-            await gates[load].wait()
+            await may_finish.wait()
+            # No value is ever stored.
+            await other.invalidate_tag("restless")
             return load
 
-        invalidate = other.of("restless:{id}", ttl="1m")(_failing_loader).invalidate
         answers: list[int] = []
 
         async def ask() -> None:
             answers.append(await number(1))
 
         nursery.start_soon(number, 1)
-        await started[0].wait()
-        nursery.start_soon(ask)
-        await wait_until(lambda: number.stats.waits)
-        await invalidate(1)
-        nursery.start_soon(number, 1)
-        await started[1].wait()
-        gates[0].set()
-        await wait_until(lambda: number.stats.waits >= 2)
-        await invalidate(1)
-        gates[1].set()
-        # The second load started after this call was made, so its value is recent enough.
-        await wait_until(lambda: answers)
-        assert answers == [1]
+        await wait_until(lambda: number.stats.loads)
+        for _ in range(3):
+            nursery.start_soon(ask)
+        await wait_until(lambda: number.stats.waits == 3)
+        may_finish.set()
+        # The second load started after these calls were made, so its value is recent enough.
+        await wait_until(lambda: len(answers) == 3)
+        assert answers == [1, 1, 1]
 
 
 async def _failing_loader(id: int) -> str:
@@ -198,56 +223,56 @@ async def test_early_refresh_reloads_value_before_it_expires(cache: Cache) -> No
     await wait_for_value(value, 1, "new")
 
 
-async def test_closing_cache_fails_pending_calls_with_cache_error(url: str) -> None:
-    async with trio.open_nursery() as nursery, open_cache(url) as cache:
-        started = trio.Event()
+async def test_closing_cache_does_not_interrupt_a_callers_own_call(url: str) -> None:
+    started, is_closed = trio.Event(), trio.Event()
 
-        @cache.of("closed:{id}", ttl="1h")
-        async def value(id: int) -> int:
-            started.set()
-            await trio.Event().wait()
-            return id
+    async def load(id: int) -> int:
+        started.set()
+        await is_closed.wait()
+        return id
 
-        async def call() -> None:
-            with pytest.raises(CacheError, match="closed"):
-                await value(1)
+    async def call() -> None:
+        assert await value(1) == 1
 
-        nursery.start_soon(call)
-        await started.wait()
+    async with trio.open_nursery() as nursery:
+        async with open_cache(url) as cache:
+            value = cache.of("closed:{id}")(load)
+            nursery.start_soon(call)
+            await started.wait()
+        is_closed.set()
 
 
-async def test_failed_load_is_retried_immediately_with_zero_retry_delay(cache: Cache) -> None:
-    @cache.of("again:{id}", ttl="1m", stale="1m", retry_delay=0, absent_ttl=0)
-    async def value(id: int) -> int | Absent:
-        if value.stats.loads == 1:
+async def test_retry_delay_only_applies_to_refreshes(cache: Cache) -> None:
+    @cache.of("again:{id}", ttl=0, stale="1h", soft_timeout="1m", retry_delay="1h")
+    async def value(id: int) -> int:
+        if value.stats.loads != 2:
             raise OSError("the database is down")
-        return ABSENT
+        return id
 
     with pytest.raises(OSError, match="down"):
         await value(1)
-    while value.stats.loads < 3:
-        with suppress(OSError):
-            assert await value(1) is ABSENT
-    assert value.stats.waits == 0
+    assert [await value(1) for _ in range(5)] == [1] * 5
+    assert (value.stats.loads, value.stats.waits) == (3, 0)
 
 
-async def test_hard_timeout_fails_caller_but_load_continues(cache: Cache) -> None:
-    may_finish = trio.Event()
-    loads = []
+async def test_hard_timeout_limits_waiting_for_others_but_not_the_own_call(cache: Cache) -> None:
+    started, may_finish = trio.Event(), trio.Event()
 
-    async def load(id: int) -> int:
-        loads.append(id)
+    @cache.of("hard:{id}", hard_timeout=0, max_concurrent_loads=1)
+    async def value(id: int) -> int:
+        started.set()
         await may_finish.wait()
         return id
 
-    with_short_timeout = cache.of("hard:{id}", ttl="1m", hard_timeout="50ms")(load)
-    with_long_timeout = cache.of("hard:{id}", ttl="1m", hard_timeout="1h")(load)
-    with pytest.raises(LoadTimeoutError, match="hard:1"):
-        await with_short_timeout(1)
-    may_finish.set()
-    # The load has continued, and its result is kept.
-    assert await with_long_timeout(1) == 1
-    assert loads == [1]
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(value, 1)
+        await started.wait()
+        with pytest.raises(LoadTimeoutError, match="hard:1"):
+            await value(1)
+        with pytest.raises(LoadTimeoutError, match="max_concurrent_loads"):
+            await value(2)
+        may_finish.set()
+    assert (await value(1), await value(2)) == (1, 2)
 
 
 async def test_invalidate_tag_invalidates_exactly_values_with_that_tag(
@@ -383,10 +408,11 @@ async def test_cached_value_of_wrong_type_is_reloaded(cache: Cache, other: Cache
     assert source_without_age(await after.explain(1)) == "fresh"
 
 
-@pytest.mark.parametrize("kind", [EntryKind.VALUE, EntryKind.FAILED])
-async def test_undecodable_cache_entry_is_reloaded(cache: Cache, kind: EntryKind) -> None:
+async def test_undecodable_cache_entry_is_reloaded(cache: Cache) -> None:
     text = msgspec.Raw(b"\xa1\xff")  # not UTF-8
-    entry = pack_entry(kind, bytes(WRITE_TOKEN_BYTES), EntryBody(ttl_ms=60_000, payload=text))
+    entry = pack_entry(
+        EntryKind.VALUE, bytes(WRITE_TOKEN_BYTES), EntryBody(ttl_ms=60_000, payload=text)
+    )
 
     @cache.of("unreadable:{id}", ttl="1m")
     async def value(id: int) -> str:

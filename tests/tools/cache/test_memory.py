@@ -234,14 +234,14 @@ async def test_failed_write_behind_is_logged_with_its_id(
     assert "failed to write 4 to the database: ValueError" in caplog.text
 
 
-async def test_retry_delay_applies_when_loader_raises_msgspec_validation_error(
+async def test_msgspec_validation_error_of_a_loader_reaches_its_caller(
     cache: Cache,
 ) -> None:
-    @cache.of("parsed:{id}", ttl="1h", retry_delay="1h")
+    @cache.of("parsed:{id}", ttl="1h")
     async def parsed(id: int) -> int:
         return msgspec.json.decode(b"{}", type=int)
 
     for _ in range(3):
         with pytest.raises(msgspec.ValidationError):
             await parsed(1)
-    assert parsed.stats.loads == 1
+    assert parsed.stats.loads == 3

@@ -95,7 +95,7 @@ def test_signal_in_loader_only_fails_its_own_caller(
     def time_out(*_: object) -> None:
         raise TimeoutError
 
-    @memory.of(retry_delay="1h")
+    @memory.of
     def value() -> int:
         if value.stats.loads == 1:
             waiters.append(pool.submit(value))
@@ -120,7 +120,7 @@ def test_keyboard_interrupt_before_loader_starts_does_not_block_later_loads(
 ) -> None:
     threads = set[int]()
 
-    @memory.of(retry_delay="1h")
+    @memory.of
     def value(id: int) -> int:
         threads.add(threading.get_ident())
         return id
@@ -138,7 +138,6 @@ def test_keyboard_interrupt_before_loader_starts_does_not_block_later_loads(
         monkeypatch.setattr("clustrio.tools.cache.functions.callers._Job.run", interrupt)
     with pytest.raises(KeyboardInterrupt):
         value(5)
-    wait_for(lambda: value.stats.loads == 2)
     assert (value(5), threads) == (5, {threading.get_ident()})
 
 

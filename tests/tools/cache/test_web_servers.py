@@ -56,7 +56,7 @@ class Files:
 database = Files()
 
 @app.get("/missing/{id}")
-@cache.of("missing:{id}", retry_delay="1h")
+@cache.of("missing:{id}")
 async def missing(id: int) -> Product:
     raise HTTPException(404, os.getpid())
 """
@@ -88,7 +88,7 @@ app = Celery(broker=os.environ["REDIS_URL"], backend=os.environ["REDIS_URL"])
 cache = Cache(os.environ["REDIS_URL"], timeout="1m")
 cache.blocking.set("imported", True)
 
-@cache.of("report", retry_delay="1h")
+@cache.of("report")
 def report(_hangs: bool) -> str:
     while _hangs:
         signal.pause()

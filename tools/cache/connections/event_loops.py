@@ -1,11 +1,10 @@
 """What anyio doesn't offer: tasks that outlive their caller, calls from threads and a map."""
 
 import asyncio
-import math
 import sys
 from asyncio.proactor_events import BaseProactorEventLoop
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from contextlib import suppress
 from contextvars import Context, copy_context
 from typing import Any, Final, Protocol, TypeVar
 
@@ -49,42 +48,6 @@ class DeferredTaskSpawner:
         waiting, self._deferred_tasks = self._deferred_tasks, []
         for context, function, args in waiting:
             context.run(group.start_soon, function, *args)
-
-
-class ForwardingCancelScope:
-    """Lets a task cancel a block in another task, in the same way as it was cancelled itself.
-
-    Unlike `asyncio.timeout`, an ordinary cancel scope also interrupts the block's cleanup. asyncpg
-    would then leave its query running on the server.
-    """
-
-    def __init__(self) -> None:
-        self._scope = anyio.CancelScope()
-        #: The asyncio task that is in the block, if any.
-        self._task: asyncio.Task[object] | None = None
-        self._is_task_cancelled = False
-
-    @contextmanager
-    def enter(self) -> Iterator[None]:
-        """Run the block, and absorb the cancellation that `cancel` causes."""
-        self._task = None if trio.lowlevel.in_trio_task() else asyncio.current_task()
-        try:
-            with self._scope:
-                yield
-        except asyncio.CancelledError:
-            if not self._is_task_cancelled:
-                raise
-        finally:
-            if self._task is not None and self._is_task_cancelled:
-                self._task.uncancel()
-            self._task = None
-
-    def cancel(self) -> None:
-        """Cancel the block, even if it hasn't been entered yet."""
-        if self._task is None or anyio.current_effective_deadline() == -math.inf:
-            self._scope.cancel()
-        else:
-            self._is_task_cancelled = self._task.cancel()
 
 
 def current_loop() -> EventLoop:
@@ -140,12 +103,13 @@ async def map_concurrently(items: Iterable[K], find: Callable[[K], Awaitable[T]]
     """
     unique_items = list(dict.fromkeys(items))
     found: dict[K, T] = {}
-    errors: list[Exception] = []
+    errors: list[BaseException] = []
 
     async def ask(item: K) -> None:
         try:
             found[item] = await find(item)
-        except Exception as failure:
+        except (Exception, asyncio.CancelledError) as failure:
+            # The task group would swallow the error of a call that awaited a canceled task.
             errors.append(failure)
 
     async with anyio.create_task_group() as tasks:

@@ -83,7 +83,7 @@ class IdFilter:
 
     def __attrs_post_init__(self) -> None:
         self._fetch_coalescer = LoopLocal(
-            self.cache_state, lambda: RequestCoalescer[set[bytes]](lambda: None)
+            self.cache_state, lambda: RequestCoalescer[set[bytes]](lambda ids: None)
         )
 
     async def run(self) -> None:

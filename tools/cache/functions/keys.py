@@ -254,3 +254,13 @@ class ArgumentBinder:
         call = self._signature.bind(*args, **kwargs)
         call.apply_defaults()
         return call.arguments
+
+    def bind_partial(
+        self, args: tuple[object, ...], kwargs: Mapping[str, object], required: set[str]
+    ) -> dict[str, object]:
+        """Like `bind`, but only the `required` arguments must be given."""
+        call = self._signature.bind_partial(*args, **kwargs)
+        call.apply_defaults()
+        if missing := required - call.arguments.keys():
+            raise TypeError(f"missing a required argument: {min(missing)!r}")
+        return call.arguments

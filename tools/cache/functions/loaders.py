@@ -3,19 +3,17 @@
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Final, Self
+from typing import Final
 
-import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
-from ..connections.event_loops import ForwardingCancelScope
-from ..errors import LOG, CacheError, LoadInterruptedError
+from ..errors import LOG, CacheError
 from ..storage.batches import LoadBatcher
 from ..storage.cache_state import CacheState, LoopLocal
 from ..storage.entries import ABSENT, compress_payload
 from ..storage.overload_protection import LoadLimiter
-from ..storage.single_flight import LoadCallbacks, SerializedResult
+from ..storage.single_flight import LoadedValue
 from .callers import current_transaction
 from .keys import KeyTemplate
 from .policy import CachePolicy, Stats
@@ -35,39 +33,6 @@ class CallKeyAndArgs(msgspec.Struct, frozen=True):
     args_by_name: Mapping[str, object]
 
 
-class CallerBoundLoad:
-    """Interrupts a load if the caller that started it leaves its `async with` block first."""
-
-    def __init__(self) -> None:
-        #: Set once the load can continue without its caller.
-        self.is_detached = False
-        self._scope = ForwardingCancelScope()
-        #: None until the load has started.
-        self._ended: anyio.Event | None = None
-
-    async def run(self, load: Callable[[], Awaitable[object]]) -> object:
-        """Run the load. Raise LoadInterruptedError if the caller leaves."""
-        self._ended = anyio.Event()
-        try:
-            with self._scope.enter():
-                await anyio.lowlevel.checkpoint_if_cancelled()
-                return await load()
-        finally:
-            self._ended.set()
-        raise LoadInterruptedError
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *exc_info: object) -> None:
-        if not self.is_detached:
-            self._scope.cancel()
-            if self._ended is not None:
-                # The caller is about to close whatever it has passed to the loader.
-                with anyio.CancelScope(shield=True):
-                    await self._ended.wait()
-
-
 class Loader:
     """Loads values by calling the cached function, or its `load_many` function if it has one."""
 
@@ -79,9 +44,7 @@ class Loader:
         policy: CachePolicy,
         tags: Sequence[KeyTemplate],
         stats: Stats,
-        group: str,
     ) -> None:
-        self._invalidation_group = group
         self._function = function
         self._policy = policy
         self._tag_templates = tags
@@ -92,14 +55,13 @@ class Loader:
             open_cache,
             lambda: LoadLimiter(
                 policy.max_concurrent_loads,
+                policy.hard_timeout_ms / 1000,
                 policy.failure_threshold,
                 policy.retry_delay_ms / 1000,
                 policy.is_outage_error,
             ),
         )
-        self._loop_local_batcher = LoopLocal(
-            open_cache, lambda: LoadBatcher(self._call_load_many, policy.is_outage_error)
-        )
+        self._loop_local_batcher = LoopLocal(open_cache, lambda: LoadBatcher(self._call_load_many))
         #: The function registered with `Cached.load_many`, if any.
         self.load_many: LoadMany | None = None
 
@@ -111,7 +73,7 @@ class Loader:
         if (transaction := current_transaction()) is None:
             return self._loop_local_batcher.get()
         if transaction.batcher is None:
-            transaction.batcher = LoadBatcher(self._call_load_many, self._policy.is_outage_error)
+            transaction.batcher = LoadBatcher(self._call_load_many)
         return transaction.batcher
 
     async def _call_load_many(self, arguments: list[object]) -> Mapping[object, object]:
@@ -119,77 +81,35 @@ class Loader:
         try:
             return await self._load_limiter.get().call(partial(self.load_many, arguments))
         except Exception as failure:
-            # With several arguments, the error doesn't identify which of them is absent.
-            if len(arguments) == 1 and self._is_absent_error(failure):
-                return {}
-            raise
-
-    async def _call_function(self, call: CallKeyAndArgs, bound: CallerBoundLoad | None) -> object:
-        def start() -> Awaitable[object]:
-            if bound is not None:
-                # Let a slow query finish, or callers with a short timeout would never get a value.
-                bound.is_detached = self._policy.may_outlive_call
-            return self._function(*call.args, **call.kwargs)
-
-        try:
-            return await self._load_limiter.get().call(start)
-        except Exception as failure:
-            if self._is_absent_error(failure):
-                return ABSENT
-            raise
+            if not self._is_absent_error(failure):
+                raise
+        # With several arguments, the error doesn't identify which of them is absent.
+        found: dict[object, object] = {}
+        for argument in arguments if len(arguments) > 1 else ():
+            found |= await self._call_load_many([argument])
+        return found
 
     def _is_absent_error(self, error: Exception) -> bool:
         # An outage must never be cached as a missing row, even if `absent_if` matches it.
-        return not self._is_outage(error) and self._policy.is_not_found_error(error)
+        is_outage = isinstance(error, CacheError) or self._policy.is_outage_error(error)
+        return not is_outage and self._policy.is_not_found_error(error)
 
-    def _is_outage(self, error: Exception) -> bool:
-        return isinstance(error, CacheError) or self._policy.is_outage_error(error)
-
-    async def load_value(
-        self, call: CallKeyAndArgs, bound: CallerBoundLoad | None = None
-    ) -> object:
-        """Load a value."""
+    async def load_value(self, call: CallKeyAndArgs) -> object:
+        """Load a value in the current task."""
         self._stats.loads += 1
         try:
             if (batches := self.batcher) is not None:
-                (argument,) = call.args_by_name.values()
-                if bound is not None:
-                    # The batch serves other callers too.
-                    bound.is_detached = True
-                return await batches.load(argument)
-            return await self._call_function(call, bound)
-        except Exception:
+                return await batches.load(*call.args_by_name.values())
+            function = partial(self._function, *call.args, **call.kwargs)
+            return await self._load_limiter.get().call(function)
+        except Exception as failure:
+            if self._is_absent_error(failure):
+                return ABSENT
             self._stats.failed_loads += 1
             raise
 
-    def make_load_callbacks(
-        self, call: CallKeyAndArgs, run: Callable[[], Awaitable[object]]
-    ) -> LoadCallbacks:
-        """Return a `LoadCallbacks` that obtains a value from `run` and serializes it for
-        storage.
-        """
-        loaded: object = None
-        payload = b""
-
-        async def get() -> object:
-            nonlocal loaded, payload
-            loaded = await run()
-            if loaded is ABSENT:
-                return ABSENT
-            payload = self._codec.encode(loaded)
-            return self._round_tripped_value(loaded, payload)
-
-        return LoadCallbacks(
-            get,
-            lambda: self._storable_result(call, loaded, payload),
-            self._policy.retry_delay_ms,
-            self._invalidation_group,
-            self._is_outage,
-        )
-
-    async def _storable_result(
-        self, call: CallKeyAndArgs, value: object, payload: bytes
-    ) -> SerializedResult:
+    async def serialize(self, call: CallKeyAndArgs, value: object) -> LoadedValue:
+        """Prepare a value for storage."""
         values = {**call.args_by_name, "result": value}
         if value is ABSENT:
             tags = [
@@ -197,9 +117,10 @@ class Loader:
                 for tag in self._tag_templates
                 if "result" not in tag.argument_names
             ]
-            return SerializedResult(
-                msgspec.msgpack.encode(None), self._policy.absent_ttl_ms, 0, tags
-            )
+            payload = msgspec.msgpack.encode(None)
+            return LoadedValue(ABSENT, payload, self._policy.absent_ttl_ms, 0, tags)
+        payload = self._codec.encode(value)
+        stored = self._round_tripped_value(value, payload)
         tags = [tag.render(values) for tag in self._tag_templates]
         if (
             self._policy.compress_min_bytes is not None
@@ -207,7 +128,7 @@ class Loader:
         ):
             payload = await anyio.to_thread.run_sync(compress_payload, payload)
         ttl_ms = round(self._policy.ttl_ms_for_value(value) * (1 - _TTL_JITTER * random.random()))
-        return SerializedResult(payload, ttl_ms, self._policy.stale_window_ms, tags)
+        return LoadedValue(stored, payload, ttl_ms, self._policy.stale_window_ms, tags)
 
     def _round_tripped_value(self, value: object, payload: bytes) -> object:
         """Return the value as decoded from its payload, so that hits and misses are consistent."""

@@ -1,5 +1,6 @@
 """The options and statistics of a cached function."""
 
+import math
 from collections.abc import Callable, Iterable
 from difflib import get_close_matches
 from typing import Any, Final, TypedDict, TypeVar
@@ -41,13 +42,14 @@ class AdvancedCacheOptions(TypedDict, total=False):
         evicted.
     soft_timeout: how long a caller waits for a refresh before it receives the stale value. Defaults
         to 100 ms.
-    hard_timeout: how long a caller waits before LoadTimeoutError is raised. Defaults to 30 s.
-    retry_delay: how long to wait after a failed load before trying again. Defaults to 1 s.
+    hard_timeout: how long a caller waits for other callers' loads before LoadTimeoutError is
+        raised. Defaults to 30 s. It never interrupts the caller's own call.
+    retry_delay: how long to wait after a failed refresh before the next one. Defaults to 1 s.
     early_refresh: how early values are refreshed, in multiples of the load time, such as 1. Off by
         default, because the loader then runs in the background, as with `stale`.
     max_concurrent_loads: the maximum number of concurrent loads in this process. Defaults to 100.
-    failure_threshold: after this many consecutive outages (10), the loader is only called once per
-        `retry_delay`.
+    failure_threshold: after this many consecutive outages, the loader is only called once per
+        `retry_delay` (a circuit breaker). Off by default.
     outage_if: exceptions to treat as outages, in addition to timeouts and connection errors.
     """
 
@@ -80,7 +82,7 @@ class CachePolicy:
     early_refresh_factor: float
     #: The maximum numbers of concurrent loads in this process, and of consecutive failures.
     max_concurrent_loads: int
-    failure_threshold: int
+    failure_threshold: float
     #: Predicates for whether a loader's exception means "not found" or an outage.
     is_not_found_error: Callable[[Exception], bool]
     is_outage_error: Callable[[Exception], bool]
@@ -88,9 +90,9 @@ class CachePolicy:
     compress_min_bytes: int | None
     #: Local copies are kept only of the keys that a node reports as hot.
     local_caches_only_hot_keys: bool = False
-    #: False if the function has an ignored argument, such as a request's database session, which
-    #: is only valid until the call returns.
-    may_outlive_call: bool = True
+    #: Whether the loader may run in the background. That takes `stale` or `early_refresh`, and no
+    #: ignored argument, such as a request's database session.
+    may_outlive_call: bool = False
 
 
 def make_policy(
@@ -123,13 +125,14 @@ def make_policy(
         retry_delay_ms=duration_to_ms(tuning.get("retry_delay", "1s")),
         early_refresh_factor=tuning.get("early_refresh", 0.0),
         max_concurrent_loads=tuning.get("max_concurrent_loads", 100),
-        failure_threshold=tuning.get("failure_threshold", 10),
+        failure_threshold=tuning.get("failure_threshold", math.inf),
         is_not_found_error=exception_matcher("absent_if", absent_if),
         is_outage_error=with_builtin_outages(
             exception_matcher("outage_if", tuning.get("outage_if", ()))
         ),
         compress_min_bytes=tuning.get("compress_min_bytes"),
         local_caches_only_hot_keys=copies_only_hot,
+        may_outlive_call=bool(duration_to_ms(stale) or tuning.get("early_refresh")),
     )
 
 

@@ -32,6 +32,22 @@ class LookupResult(msgspec.Struct, frozen=True):
     is_hit: bool = False
 
 
+@frozen
+class Miss:
+    """The outcome of a read after which the caller must load the value, or wait for it."""
+
+    #: What the key held instead of a usable value.
+    entry: Entry | None = None
+    #: Whether the entry has a stale value, which other callers receive during the load.
+    is_refresh: bool = False
+    is_cache_unavailable: bool = False
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether another caller was loading the value."""
+        return self.entry is not None and self.entry.kind is EntryKind.LOADING
+
+
 def usable_value(entry: Entry, tag_generations: Mapping[str, Reply], codec: Codec) -> object:
     """Return the value that an entry holds, or `UNUSABLE`. This decides whether a read is a hit.
 

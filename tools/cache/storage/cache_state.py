@@ -4,6 +4,7 @@ Connections and background tasks belong to an event loop. They stop at the end o
 `async with cache` block. Without such a block, they start on first use and stop with the loop.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack
 from functools import partial
@@ -24,7 +25,7 @@ from ..connections.event_loops import (
     start_detached_task,
 )
 from ..errors import LOG, CacheError
-from .single_flight import InFlightLoads
+from .shared_result import SharedResult
 from .store import Store, StoreOptions
 
 T = TypeVar("T")
@@ -57,7 +58,6 @@ class _LoopState:
     connection_task_spawner: DeferredTaskSpawner
     background_task_spawner: DeferredTaskSpawner
     store: Store
-    in_flight_loads: InFlightLoads
     #: Whether the cache was opened with `async with`.
     is_opened_by_async_with: bool
     #: Shuts down the other parts in the correct order.
@@ -110,7 +110,7 @@ class CacheState:
         background = None if is_scoped else self.background_thread
         retry = None if background is None else background.retry_invalidation
         store = Store(connections, self.options, retry)
-        state = _LoopState(connections, tasks, store, InFlightLoads(tasks, store), is_scoped)
+        state = _LoopState(connections, tasks, store, is_scoped)
         self._loop_states[loop] = state
         for service in self._services:
             tasks.start_soon(service.run)
@@ -178,16 +178,26 @@ class CacheState:
         """The interface to the servers."""
         return self._get_or_create_loop_state().store
 
-    @property
-    def in_flight_loads(self) -> InFlightLoads:
-        """The loads in progress in this process."""
-        return self._get_or_create_loop_state().in_flight_loads
-
     def start_background_task(
         self, function: Callable[[], Coroutine[object, object, None]]
     ) -> None:
         """Run a function in a background task. The function must not raise."""
         self._get_or_create_loop_state().background_task_spawner.start_soon(function)
+
+    def start_background_load(self, load: Callable[[], Awaitable[T]]) -> SharedResult[T]:
+        """Run a function in a background task, and return its future outcome."""
+        outcome = SharedResult[T](error=CacheError("the load was canceled, or the cache closed"))
+
+        async def run() -> None:
+            try:
+                await outcome.capture(load)
+            except anyio.get_cancelled_exc_class():
+                # If the loader only awaited a canceled task, raising would cancel all other loads.
+                if anyio.current_effective_deadline() == -math.inf:
+                    raise
+
+        self.start_background_task(run)
+        return outcome
 
     def _get_or_create_loop_state(self) -> _LoopState:
         loop = current_loop()

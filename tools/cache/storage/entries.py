@@ -59,7 +59,6 @@ class EntryKind(Enum):
     VALUE = b"v"
     ABSENT = b"a"
     LOADING = b"l"
-    FAILED = b"f"
 
 
 _KINDS_BY_CODE: Final = {kind.value: kind for kind in EntryKind}
@@ -92,11 +91,6 @@ class Entry(msgspec.Struct, frozen=True):
     body: EntryBody
     #: Whether the server reports the key as hot, so that clients should cache it locally.
     is_hot: bool = False
-
-    @property
-    def write_token(self) -> bytes:
-        """The random part of the identity."""
-        return self.write_id[-WRITE_TOKEN_BYTES:]
 
     @property
     def has_value(self) -> bool:

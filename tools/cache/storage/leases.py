@@ -74,16 +74,11 @@ class LeaseCommandBuilder(Protocol):
         the lease was granted.
         """
 
-    def renew_command(self, lease: Lease, elapsed_ms: int) -> Command:
-        """Return the command that renews a lease granted `elapsed_ms` ago."""
+    def renew_command(self, lease: Lease, elapsed_ms: int, duration_ms: int) -> Command:
+        """Return the command that makes a lease from `elapsed_ms` ago last `duration_ms` more."""
 
     def store_value_command(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
         """Return the command that stores the value and releases the lease."""
-
-    def record_failure_command(
-        self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes
-    ) -> Command:
-        """Return the command that records a failed load and blocks new loads for `pause_ms`."""
 
     def is_success_reply(self, reply: Reply) -> bool:
         """Return whether a command succeeded. If not, the lease has ended or has another holder."""
@@ -123,21 +118,13 @@ class NativeLeaseCommands:
             take,
         ]
 
-    def renew_command(self, lease: Lease, elapsed_ms: int) -> Command:
+    def renew_command(self, lease: Lease, elapsed_ms: int, duration_ms: int) -> Command:
         """Return the command that renews a lease."""
-        return ["LEASE", "KEEP", lease.key, lease.token, lease.duration_ms]
+        return ["LEASE", "KEEP", lease.key, lease.token, duration_ms]
 
     def store_value_command(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
         """Return the command that stores the value and releases the lease."""
         return ["LEASE", "FILL", lease.key, lease.token, value, duration_ms]
-
-    def record_failure_command(
-        self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes
-    ) -> Command:
-        """Return the command that records a failed load and blocks new loads for `pause_ms`."""
-        if lease.entry_being_refreshed is None:
-            return self.store_value_command(lease, value, pause_ms)
-        return ["LEASE", "KEEP", lease.key, lease.token, pause_ms]
 
     def is_success_reply(self, reply: Reply) -> bool:
         """Return whether a command succeeded."""
@@ -176,13 +163,17 @@ class ScriptLeaseCommands:
             run_if_unchanged_command(key, found.write_id, "SET", marker, "PX", LOAD_LEASE_MS)
         ]
 
-    def renew_command(self, lease: Lease, elapsed_ms: int) -> Command:
-        """Return the command that renews a lease granted `elapsed_ms` ago."""
+    def renew_command(self, lease: Lease, elapsed_ms: int, duration_ms: int) -> Command:
+        """Return the command that makes a lease from `elapsed_ms` ago last `duration_ms` more."""
         if lease.entry_being_refreshed is None:
             return run_if_unchanged_command(
-                lease.key, lease.expected_value_prefix, "PEXPIRE", lease.duration_ms
+                lease.key, lease.expected_value_prefix, "PEXPIRE", duration_ms
             )
-        return self._extend_refresh_lease_command(lease, elapsed_ms, lease.duration_ms)
+        until = lease.entry_being_refreshed.remaining_ttl_ms - elapsed_ms - duration_ms
+        changed = pack_header(lease.entry_being_refreshed.kind, lease.token, until)
+        return run_if_unchanged_command(
+            lease.key, lease.expected_value_prefix, "SETRANGE", 0, changed
+        )
 
     def store_value_command(self, lease: Lease, value: bytes, duration_ms: int) -> Command:
         """Return the command that stores the value and releases the lease."""
@@ -190,29 +181,9 @@ class ScriptLeaseCommands:
             lease.key, lease.expected_value_prefix, "SET", value, "PX", duration_ms
         )
 
-    def record_failure_command(
-        self, lease: Lease, elapsed_ms: int, pause_ms: int, value: bytes
-    ) -> Command:
-        """Return the command that records a failed load and blocks new loads for `pause_ms`."""
-        if lease.entry_being_refreshed is None:
-            return run_if_unchanged_command(
-                lease.key, lease.expected_value_prefix, "SET", value, "PX", pause_ms
-            )
-        return self._extend_refresh_lease_command(lease, elapsed_ms, pause_ms)
-
     def is_success_reply(self, reply: Reply) -> bool:
         """Return whether a command succeeded."""
         return reply in (1, b"OK")
-
-    def _extend_refresh_lease_command(
-        self, lease: Lease, elapsed_ms: int, duration_ms: int
-    ) -> Command:
-        assert lease.entry_being_refreshed is not None
-        until = lease.entry_being_refreshed.remaining_ttl_ms - elapsed_ms - duration_ms
-        changed = pack_header(lease.entry_being_refreshed.kind, lease.token, until)
-        return run_if_unchanged_command(
-            lease.key, lease.expected_value_prefix, "SETRANGE", 0, changed
-        )
 
 
 def run_if_unchanged_command(

@@ -4,24 +4,47 @@ A load releases its permit while it waits for another cached value. Otherwise, n
 deadlock: pages that need the menu could hold all the permits, leaving none to load the menu.
 """
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import Final, TypeVar
 
 import anyio
-from attrs import define
+from attrs import define, field, frozen
 
 from ....node.platforms.clocks import monotonic
-from ..errors import LoaderPausedError
+from ..errors import LoaderPausedError, LoadTimeoutError
 
 R = TypeVar("R")
+
+
+@frozen
+class WaitLimit:
+    """Applies `hard_timeout` to a caller's waits for other callers."""
+
+    #: What the caller waits for, for the error message.
+    subject: str
+    timeout_s: float
+    _started_at: float = field(factory=anyio.current_time)
+
+    async def wait(self, function: Callable[[], Awaitable[object]]) -> None:
+        """Await a function. Raise LoadTimeoutError if the time is up."""
+        with anyio.CancelScope(deadline=self._started_at + self.timeout_s) as timeout:
+            await function()
+        if timeout.cancelled_caught:
+            raise LoadTimeoutError(f"waited {self.timeout_s:g} s for {self.subject}")
+
+    async def acquire(self, semaphore: anyio.Semaphore) -> None:
+        """Acquire a semaphore. If it's free, that succeeds even if the time is up."""
+        if semaphore.value:
+            semaphore.acquire_nowait()
+        else:
+            await self.wait(semaphore.acquire)
 
 
 class CircuitBreaker:
     """A circuit breaker: after `limit` consecutive failures, it allows one attempt per pause."""
 
-    def __init__(self, limit: int, pause_s: float) -> None:
+    def __init__(self, limit: float, pause_s: float) -> None:
         self._failure_threshold = limit
         self._pause_s = pause_s
         self._consecutive_failures = 0
@@ -55,17 +78,8 @@ class _Permit:
     #: The number of other cached values that the load is waiting for.
     nested_wait_count: int = 0
 
-    async def release_while_awaiting(self, function: Callable[[], Awaitable[R]]) -> R:
-        """Release the permit while awaiting `function`, then reacquire it."""
-        self.nested_wait_count += 1
-        self._release()
-        try:
-            return await function()
-        finally:
-            self.nested_wait_count -= 1
-            await self._reacquire()
-
-    async def _reacquire(self) -> None:
+    async def reacquire(self) -> None:
+        """Take the permit back, unless the load has ended or still waits for another value."""
         if self._should_reacquire():
             await self.semaphore.acquire()
             if self._should_reacquire():
@@ -79,9 +93,10 @@ class _Permit:
     def close(self) -> None:
         """Release the permit permanently. Tasks that the load started may still be running."""
         self.is_closed = True
-        self._release()
+        self.release()
 
-    def _release(self) -> None:
+    def release(self) -> None:
+        """Release the permit, if it's held."""
         if self.is_held:
             self.is_held = False
             self.semaphore.release()
@@ -97,18 +112,22 @@ class LoadLimiter:
     def __init__(
         self,
         max_concurrent_loads: int,
-        failures: int,
+        timeout_s: float,
+        failures: float,
         pause_s: float,
         is_down: Callable[[Exception], bool],
     ) -> None:
+        self._timeout_s = timeout_s
         self._is_outage_error = is_down
         self._semaphore = anyio.Semaphore(max_concurrent_loads)
         self._breaker = CircuitBreaker(failures, pause_s)
 
     async def call(self, function: Callable[[], Awaitable[R]]) -> R:
         """Call a loader; raises LoaderPausedError if it has failed too often."""
-        await self._semaphore.acquire()
-        with _holding_permit(_Permit(self._semaphore)):
+        await WaitLimit("`max_concurrent_loads`", self._timeout_s).acquire(self._semaphore)
+        permit = _Permit(self._semaphore)
+        before = _CURRENT_PERMIT.set(permit)
+        try:
             if not self._breaker.try_attempt(monotonic()):
                 raise LoaderPausedError("the loader is paused after repeated failures")
             try:
@@ -119,19 +138,21 @@ class LoadLimiter:
                 raise
             self._breaker.record_attempt(monotonic(), has_failed=False)
             return result
+        finally:
+            permit.close()
+            _CURRENT_PERMIT.reset(before)
 
 
-@contextmanager
-def _holding_permit(permit: _Permit) -> Iterator[None]:
-    before = _CURRENT_PERMIT.set(permit)
-    try:
-        yield
-    finally:
-        _CURRENT_PERMIT.reset(before)
-        permit.close()
+class WithoutPermit:
+    """If an `async with` block is part of a load, this releases the load's permit during it."""
 
+    async def __aenter__(self) -> None:
+        if (permit := _CURRENT_PERMIT.get()) is not None:
+            permit.nested_wait_count += 1
+            permit.release()
 
-def wait_without_permit(function: Callable[[], Awaitable[R]]) -> Awaitable[R]:
-    """Await `function`. If called from within a load, release its permit in the meantime."""
-    permit = _CURRENT_PERMIT.get()
-    return function() if permit is None else permit.release_while_awaiting(function)
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if (permit := _CURRENT_PERMIT.get()) is not None:
+            permit.nested_wait_count -= 1
+            if not isinstance(error, anyio.get_cancelled_exc_class()):
+                await permit.reacquire()

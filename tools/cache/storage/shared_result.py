@@ -1,5 +1,6 @@
 """The result of an operation that one task performs on behalf of several."""
 
+from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Generic, TypeVar, cast
 
@@ -25,6 +26,20 @@ class SharedResult(Generic[T]):
     def fail(self, error: Exception) -> None:
         """Record an exception."""
         self.error, self._traceback = error, error.__traceback__
+
+    async def capture(self, function: Callable[[], Awaitable[T]]) -> None:
+        """Record the outcome of a function. If it's canceled, only set `done`."""
+        try:
+            self.succeed(await function())
+        except Exception as failure:
+            self.fail(failure)
+        finally:
+            self.done.set()
+
+    async def wait(self) -> T:
+        """Wait for the outcome, and return it like `get`."""
+        await self.done.wait()
+        return self.get()
 
     def get(self) -> T:
         """Return the result, or raise the exception without other callers' traceback frames."""

@@ -37,7 +37,7 @@ def connections_in_transaction() -> Sequence[Any]:
     ]
 
 
-def _has_reliable_commit_hooks(connection: Any) -> bool:
+def has_reliable_commit_hooks(connection: Any) -> bool:
     """Return whether a connection's commit hooks run if, and only if, its transaction commits."""
     # They never run in a transaction that is managed manually. A `TestCase` may run them with
     # `captureOnCommitCallbacks`, and then rolls back.
@@ -45,11 +45,30 @@ def _has_reliable_commit_hooks(connection: Any) -> bool:
     return bool(connection.in_atomic_block and connection.commit_on_exit and not is_test)
 
 
+def move_to_front(owner: object, attribute: str, callback: object) -> None:
+    """Make a callback that was just added to one of Django's lists run before the others.
+
+    The application's callbacks may read a cached value, and one that raises skips all later ones.
+    These lists are private, so if one is missing or looks different, the order stays as it is.
+    """
+    match getattr(owner, attribute, None):
+        case list([*_, tuple(last)]) as entries if callback in last:
+            entries.insert(0, entries.pop())
+
+
+def on_commit_first(connection: Any, hook: Callable[[], None]) -> None:
+    """Run a hook after the commit, before the application's own hooks."""
+    connection.on_commit(hook)
+    # `captureOnCommitCallbacks` finds a test's hooks by their positions.
+    if has_reliable_commit_hooks(connection):
+        move_to_front(connection, "run_on_commit", hook)
+
+
 def after_commit(
     connections: Sequence[Any], on_commit: Callable[[], None], on_rollback: Callable[[], None]
 ) -> None:
     """Call `on_commit` once all connections have committed, or `on_rollback` if one doesn't."""
-    if not all(map(_has_reliable_commit_hooks, connections)):
+    if not all(map(has_reliable_commit_hooks, connections)):
         on_rollback()
         return
     waiting = set(range(len(connections)))
