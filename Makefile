@@ -216,17 +216,18 @@ test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the 
 test-shuffled: install playwright ## run all tests with a new seed for their order
 	$(PYTEST) --shuffle $(shell date +%s) $(PYTEST_ARGUMENTS)
 
-test-versions: test-oldest test-newest ## test with the oldest and newest pytest, trio and redis-py
+test-versions: test-oldest test-newest ## test with the oldest and newest pytest, trio, redis-py and Django
 
 # The oldest versions are the lower bounds in pyproject.toml. These environments aren't locked.
-test-oldest: PINS = $(shell grep -oE '"(pytest|redis|trio)>=[0-9.]+"' pyproject.toml | tr '>' =)
+test-oldest: PINS = $(shell grep -oE '"(django|pytest|redis|trio)>=[0-9.]+"' pyproject.toml | tr '>' =)
 test-oldest test-newest: $(UV) core
 	@$(UV) venv --quiet --clear --python $(BIN)/python build/$@
 	CLUSTRIO_PURE=1 $(UV) pip install --quiet --python build/$@ --editable '.[all]' --group quick \
-		$(PLUGIN_TEST_PACKAGES) $(PINS)
-	@$(UV) pip freeze --python build/$@ | grep -E '^(pytest|redis|trio)=='
+		$(PLUGIN_TEST_PACKAGES) django flask $(PINS)
+	@$(UV) pip freeze --python build/$@ | grep -E '^(django|pytest|redis|trio)=='
 	build/$@/bin/python -m pytest -n $(WORKERS) --dist worksteal -m 'not nightly' \
-		tests/tools/pytest_cluster tests/node/runtime tests/test_one_cluster.py $(PYTEST_ARGUMENTS)
+		tests/tools/pytest_cluster tests/node/runtime tests/test_one_cluster.py \
+		tests/tools/cache/test_django_transactions.py $(PYTEST_ARGUMENTS)
 
 test-setups: $(TEST_TOOLS) ## run `make up` and `make test` in fresh copies; needs micromamba (SETUPS_ARGUMENTS=--help)
 	$(BIN)/python -m clustrio.tools.dev.release.setups $(SETUPS_ARGUMENTS)
