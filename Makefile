@@ -1,5 +1,5 @@
 # Every target works in a fresh clone, and only needs make and Python 3.11 or later.
-# Run `make help` to list the targets.
+# `make check`, `make format` and `make docs` also need npm. Run `make help` to list the targets.
 
 PYTHON ?= python3
 # Many tests spend their time waiting for servers, so use more workers than CPUs.
@@ -73,6 +73,9 @@ EARLIER_PIP := $(EARLIER)/venv/bin/python -m pip --quiet --disable-pip-version-c
 MYPY := MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio
 # Many tests and development tools only work on Linux, and Linux's code is unreachable elsewhere.
 OFF_LINUX := --no-warn-unreachable --exclude /clustrio/tests/ --exclude /clustrio/tools/dev/
+# Prettier has no dependencies, so its version pins it without a lock file.
+PRETTIER := npx --yes --prefer-offline prettier@3.10.3 --log-level warn \
+	--print-width 100 --single-quote --arrow-parens avoid '{docs,tools}/**/*.{css,js}'
 COVERAGE := $(BIN)/python -m coverage
 PYTEST := $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal
 COLLECT := CLUSTRIO_PURE=1 $(BIN)/python -m pytest --collect-only --quiet
@@ -282,6 +285,7 @@ coverage: install ## measure the branch coverage of the cluster code
 check: $(STAMP) playwright ## check lint, formatting, spelling, types, project rules and generated files
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+	$(PRETTIER) --check
 	$(BIN)/codespell
 	$(MYPY) --platform linux
 	$(BIN)/python -m clustrio.tools.dev.check.tidy
@@ -297,6 +301,7 @@ check-platforms: $(STAMP) ## check the types for macOS and Windows
 format: $(STAMP) ## format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
+	$(PRETTIER) --write
 
 bench: install ## measure the published figures again; takes hours (BENCH_ARGUMENTS=--help)
 	$(BIN)/python -m clustrio.tools.dev.bench $(BENCH_ARGUMENTS)
