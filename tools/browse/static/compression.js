@@ -32,25 +32,68 @@ async function runEstimate() {
 
 function renderEstimate(isClustrio) {
   const { plain_bytes, compressed_bytes, current_bytes, parts, read_keys, notes } = estimate;
-  const sizes = isClustrio ? `The data would take ${formatSize(compressed_bytes)} instead of ${formatSize(plain_bytes)}.`
+  const sizes = isClustrio
+    ? `The data would take ${formatSize(compressed_bytes)} instead of ${formatSize(plain_bytes)}.`
     : `The data takes ${formatSize(current_bytes)} here. In Clustrio, it would take ${formatSize(plain_bytes)}, or ${formatSize(compressed_bytes)} compressed.`;
-  return [h('p', `${sizes} Estimated from ${formatCount(read_keys, 'value')}. `, notes.map(note => `${note} `), button('Estimate again', runEstimate)),
-    Object.entries(BREAKDOWN_LABELS).filter(([part]) => parts[part] > 0).map(([part, label]) =>
-      h('p.row', h('span.cut', label), percentBar(parts[part] / plain_bytes), h('span', formatPercent(parts[part] / plain_bytes))))];
+  return [
+    h(
+      'p',
+      `${sizes} Estimated from ${formatCount(read_keys, 'value')}. `,
+      notes.map(note => `${note} `),
+      button('Estimate again', runEstimate),
+    ),
+    Object.entries(BREAKDOWN_LABELS)
+      .filter(([part]) => parts[part] > 0)
+      .map(([part, label]) =>
+        h(
+          'p.row',
+          h('span.cut', label),
+          percentBar(parts[part] / plain_bytes),
+          h('span', formatPercent(parts[part] / plain_bytes)),
+        ),
+      ),
+  ];
 }
 
 function renderPanel() {
   const { compression: actual, counts_as_use } = latest.activity;
   if (actual?.values) {
-    return [`Compression saves ${formatSize(actual.saved_bytes)}.`,
-      h('p', `The same memory holds ${formatCapacityGain(actual.ratio)}, with ${formatCount(actual.values, 'compressed value')}.`, !actual.is_enabled && ' Compression is now disabled for new values.')];
+    return [
+      `Compression saves ${formatSize(actual.saved_bytes)}.`,
+      h(
+        'p',
+        `The same memory holds ${formatCapacityGain(actual.ratio)}, with ${formatCount(actual.values, 'compressed value')}.`,
+        !actual.is_enabled && ' Compression is now disabled for new values.',
+      ),
+    ];
   }
-  if (estimate?.is_growing) return ['Estimating the gain …', h('p', `${formatCount(estimate.read_keys, 'value')} read so far.`)];
-  if (estimate?.error) return ['No estimate is available.', h('p', formatError(estimate), ' ', button('Try again', runEstimate))];
-  if (estimate) return [estimate.ratio < USEFUL_RATIO ? 'Compression would barely help.' : `Compression would fit ${formatCapacityGain(estimate.ratio)}.`, renderEstimate(Boolean(actual))];
-  return [actual?.is_enabled ? 'Nothing is compressed yet.' : 'Would compression help?',
-    h('p', actual?.is_enabled && 'Compression starts at half of maxmemory, if it saves enough. ',
-      'An estimate reads about 3 MB of values', counts_as_use ? ', which this server counts as accesses. ' : '. ', button('Estimate the gain', runEstimate))];
+  if (estimate?.is_growing)
+    return [
+      'Estimating the gain …',
+      h('p', `${formatCount(estimate.read_keys, 'value')} read so far.`),
+    ];
+  if (estimate?.error)
+    return [
+      'No estimate is available.',
+      h('p', formatError(estimate), ' ', button('Try again', runEstimate)),
+    ];
+  if (estimate)
+    return [
+      estimate.ratio < USEFUL_RATIO
+        ? 'Compression would barely help.'
+        : `Compression would fit ${formatCapacityGain(estimate.ratio)}.`,
+      renderEstimate(Boolean(actual)),
+    ];
+  return [
+    actual?.is_enabled ? 'Nothing is compressed yet.' : 'Would compression help?',
+    h(
+      'p',
+      actual?.is_enabled && 'Compression starts at half of maxmemory, if it saves enough. ',
+      'An estimate reads about 3 MB of values',
+      counts_as_use ? ', which this server counts as accesses. ' : '. ',
+      button('Estimate the gain', runEstimate),
+    ),
+  ];
 }
 
 export function showCompression() {

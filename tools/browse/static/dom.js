@@ -9,10 +9,15 @@ const focusKey = element => element.getAttribute('href') ?? element.textContent;
 
 // Replace an element's children, keeping the focus on the same link or button if it still exists.
 export function setChildren(element, ...children) {
-  const focused = element !== document.activeElement && element.contains(document.activeElement) && document.activeElement;
+  const focused =
+    element !== document.activeElement &&
+    element.contains(document.activeElement) &&
+    document.activeElement;
   element.replaceChildren(...flattenChildren(children));
   if (!focused) return;
-  const same = [...element.querySelectorAll(focused.tagName)].find(each => focusKey(each) === focusKey(focused));
+  const same = [...element.querySelectorAll(focused.tagName)].find(
+    each => focusKey(each) === focusKey(focused),
+  );
   (same ?? $('headline')).focus({ preventScroll: true });
 }
 
@@ -38,17 +43,38 @@ export function populateElement(element, classes, children) {
 }
 
 // Create an element with classes, optional attributes and children: h('a.link', { href }, 'text').
-export const h = (selector, ...children) => populateElement(document.createElement(selector.split('.')[0]), selector.split('.').slice(1), children);
-export const svg = (tag, ...children) => populateElement(document.createElementNS('http://www.w3.org/2000/svg', tag), [], children);
+export const h = (selector, ...children) =>
+  populateElement(
+    document.createElement(selector.split('.')[0]),
+    selector.split('.').slice(1),
+    children,
+  );
+export const svg = (tag, ...children) =>
+  populateElement(document.createElementNS('http://www.w3.org/2000/svg', tag), [], children);
 
 // Render a key or pattern, highlighting its escaped bytes.
 export const renderKeyName = (key, maxLength = 200) =>
-  h('span.name', key === '' ? h('span.byte', '(empty)') : truncate(key, maxLength).split(/((?:\\x[0-9a-f]{2})+)/).map((part, i) => (i % 2 ? h('span.byte', part) : part)));
-export const truncate = (text, maxLength) => (text.length > maxLength ? `${text.slice(0, maxLength)}…` : text);
+  h(
+    'span.name',
+    key === ''
+      ? h('span.byte', '(empty)')
+      : truncate(key, maxLength)
+          .split(/((?:\\x[0-9a-f]{2})+)/)
+          .map((part, i) => (i % 2 ? h('span.byte', part) : part)),
+  );
+export const truncate = (text, maxLength) =>
+  text.length > maxLength ? `${text.slice(0, maxLength)}…` : text;
 export const screenHref = (kind, text) => `#${new URLSearchParams({ [kind]: text })}`;
-export const screenLink = (kind, text, ...children) => h('a.link', { href: screenHref(kind, text) }, children.length ? children : renderKeyName(text, 60));
-export const button = (text, onclick, className = 'link') => h(`button.${className}`, { type: 'button', onclick }, text);
-export const percentBar = (share, className = '') => h('span.bar', h(`i.${className}`, { style: { width: `${share * 100}%` } }));
+export const screenLink = (kind, text, ...children) =>
+  h(
+    'a.link',
+    { href: screenHref(kind, text) },
+    children.length ? children : renderKeyName(text, 60),
+  );
+export const button = (text, onclick, className = 'link') =>
+  h(`button.${className}`, { type: 'button', onclick }, text);
+export const percentBar = (share, className = '') =>
+  h('span.bar', h(`i.${className}`, { style: { width: `${share * 100}%` } }));
 
 export function showHeadline(headline, advice) {
   updateChildren($('headline'), headline);

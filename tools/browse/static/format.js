@@ -1,33 +1,76 @@
 // Formatting for numbers, sizes and durations. Estimates are rounded so that they don't look exact.
 
-const SIZE_UNITS = [[1e12, 'TB'], [1e9, 'GB'], [1e6, 'MB'], [1e3, 'KB']];
-const TIME_UNITS = [[86_400, 'day'], [3600, 'hour'], [60, 'minute']];
+const SIZE_UNITS = [
+  [1e12, 'TB'],
+  [1e9, 'GB'],
+  [1e6, 'MB'],
+  [1e3, 'KB'],
+];
+const TIME_UNITS = [
+  [86_400, 'day'],
+  [3600, 'hour'],
+  [60, 'minute'],
+];
 
 export const formatNumber = n => n.toLocaleString('en');
 export const roundEstimate = n => +n.toPrecision(2);
 export const roundForDisplay = n => (n < 10 ? +n.toFixed(1) : Math.round(n));
-export const formatPercent = share => `${share > 0 && share < 0.005 ? '<1' : Math.round(share * 100)}%`;
-export const formatCount = (n, noun) => (n === 1 ? `one ${noun}` : `${n >= 1e6 ? `${roundForDisplay(n / 1e6)} million` : formatNumber(n)} ${noun.replace(/ry$/, 'rie')}s`);
+export const formatPercent = share =>
+  `${share > 0 && share < 0.005 ? '<1' : Math.round(share * 100)}%`;
+export const formatCount = (n, noun) =>
+  n === 1
+    ? `one ${noun}`
+    : `${n >= 1e6 ? `${roundForDisplay(n / 1e6)} million` : formatNumber(n)} ${noun.replace(/ry$/, 'rie')}s`;
 export const capitalize = text => text[0].toUpperCase() + text.slice(1);
-export const formatError = response => `${capitalize(response.error.replace(/\.$/, ''))}: ${response.next}.`;
+export const formatError = response =>
+  `${capitalize(response.error.replace(/\.$/, ''))}: ${response.next}.`;
 
 export function formatSize(bytes) {
   if (bytes == null) return 'unknown';
-  const n = roundEstimate(bytes), [unit, unitName] = SIZE_UNITS.find(([each]) => n >= each) ?? [];
-  return unit ? `${(n / unit).toFixed(n < 10 * unit ? 1 : 0)}\u00a0${unitName}` : `${Math.round(bytes)}\u00a0bytes`;
+  const n = roundEstimate(bytes),
+    [unit, unitName] = SIZE_UNITS.find(([each]) => n >= each) ?? [];
+  return unit
+    ? `${(n / unit).toFixed(n < 10 * unit ? 1 : 0)}\u00a0${unitName}`
+    : `${Math.round(bytes)}\u00a0bytes`;
 }
 
 export function formatDuration(ms) {
-  const seconds = ms / 1000, [unit, unitName] = TIME_UNITS.find(([each]) => seconds >= 2 * each) ?? [1, 'second'];
-  return formatCount(Math.round(seconds / unit), unitName).replace('60 minutes', 'an hour').replace('24 hours', 'a day').replace('60 seconds', 'a minute');
+  const seconds = ms / 1000,
+    [unit, unitName] = TIME_UNITS.find(([each]) => seconds >= 2 * each) ?? [1, 'second'];
+  return formatCount(Math.round(seconds / unit), unitName)
+    .replace('60 minutes', 'an hour')
+    .replace('24 hours', 'a day')
+    .replace('60 seconds', 'a minute');
 }
 
 // Format a Unix time in milliseconds as UTC, or return null if it is out of range.
-export const formatTimestamp = ms => (Number(ms) < 253_402_300_800_000 ? `${new Date(Number(ms)).toISOString().replace('T', ' ').replace(/(\.000)?Z/, '')} UTC` : null);
+export const formatTimestamp = ms =>
+  Number(ms) < 253_402_300_800_000
+    ? `${new Date(Number(ms))
+        .toISOString()
+        .replace('T', ' ')
+        .replace(/(\.000)?Z/, '')} UTC`
+    : null;
 
 // Labels for the access statistic that each kind of eviction policy provides.
 export const USAGE_LABELS = {
-  reads: { unused: 'not reused', classes: ['never', 'rarely or recently', 'often', 'very often'], title: 'How often keys were reused', describeKey: n => `Its use counter is ${n} out of 15.` },
-  frequency: { unused: 'rarely used', classes: ['rarely', 'occasionally', 'often', 'very often'], title: 'How often keys are used', describeKey: n => `Its use counter is ${n} out of 255.` },
-  idle_s: { unused: 'unused for a day', classes: ['last minute', 'last hour', 'last day', 'earlier'], title: 'When keys were last used', describeKey: s => (s < 2 ? 'It was used just now.' : `It was last used ${formatDuration(s * 1000)} ago.`) },
+  reads: {
+    unused: 'not reused',
+    classes: ['never', 'rarely or recently', 'often', 'very often'],
+    title: 'How often keys were reused',
+    describeKey: n => `Its use counter is ${n} out of 15.`,
+  },
+  frequency: {
+    unused: 'rarely used',
+    classes: ['rarely', 'occasionally', 'often', 'very often'],
+    title: 'How often keys are used',
+    describeKey: n => `Its use counter is ${n} out of 255.`,
+  },
+  idle_s: {
+    unused: 'unused for a day',
+    classes: ['last minute', 'last hour', 'last day', 'earlier'],
+    title: 'When keys were last used',
+    describeKey: s =>
+      s < 2 ? 'It was used just now.' : `It was last used ${formatDuration(s * 1000)} ago.`,
+  },
 };

@@ -3,11 +3,27 @@
 
 import { callApi, latest, primaries } from './api.js';
 import './console.js';
-import { $, h, narrowScreen, screenHref, setChildren, showHeadline, showToast, updateChildren } from './dom.js';
+import {
+  $,
+  h,
+  narrowScreen,
+  screenHref,
+  setChildren,
+  showHeadline,
+  showToast,
+  updateChildren,
+} from './dom.js';
 import { showLock, toggleLock } from './edits.js';
 import { formatError, formatNumber, roundEstimate } from './format.js';
 import { showKey } from './key-screen.js';
-import { FEW_KEYS_MAX, showAllKeys, showLegend, showOverview, showPattern, showSearch } from './screens.js';
+import {
+  FEW_KEYS_MAX,
+  showAllKeys,
+  showLegend,
+  showOverview,
+  showPattern,
+  showSearch,
+} from './screens.js';
 import { showSidebar } from './sidebar.js';
 import { drawTreemap, highlightTile, layOutTiles } from './treemap.js';
 
@@ -20,17 +36,24 @@ const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
 const urlParams = () => new URLSearchParams(location.hash.slice(1));
 
 async function whenVisible() {
-  while (document.hidden) await new Promise(resolve => document.addEventListener('visibilitychange', resolve, { once: true }));
+  while (document.hidden)
+    await new Promise(resolve =>
+      document.addEventListener('visibilitychange', resolve, { once: true }),
+    );
 }
 
 // --- screens -------------------------------------------------------------------------------------
 
-let latestScreenId = 0, hasFailed = false;
+let latestScreenId = 0,
+  hasFailed = false;
 
 async function showScreen() {
-  const screenId = ++latestScreenId, isCurrent = () => screenId === latestScreenId, { memory } = latest;
+  const screenId = ++latestScreenId,
+    isCurrent = () => screenId === latestScreenId,
+    { memory } = latest;
   const [key, pattern, query] = ['key', 'pattern', 'search'].map(each => urlParams().get(each));
-  const isHome = (key ?? pattern ?? query) === null, hasFewKeys = memory?.patterns.length > 0 && memory.keys <= FEW_KEYS_MAX;
+  const isHome = (key ?? pattern ?? query) === null,
+    hasFewKeys = memory?.patterns.length > 0 && memory.keys <= FEW_KEYS_MAX;
   $('inside').hidden = isHome && !hasFewKeys;
   document.body.classList.toggle('inside', !$('inside').hidden);
   highlightTile(pattern);
@@ -41,27 +64,43 @@ async function showScreen() {
   if (!memory) return;
   if (isHome) return hasFewKeys ? showAllKeys(isCurrent) : showOverview();
   const group = memory.patterns.find(each => each.pattern === pattern);
-  return group ? showPattern(group, isCurrent, () => (location.hash = screenHref('search', pattern))) : showSearch(pattern, isCurrent);
+  return group
+    ? showPattern(group, isCurrent, () => (location.hash = screenHref('search', pattern)))
+    : showSearch(pattern, isCurrent);
 }
 
 function showNotes(error) {
   // Both responses may mention the same unreachable node, so keep only the more recent note.
   const notes = [...(latest.activity?.notes ?? []), ...(latest.memory?.notes ?? [])];
   const prefixes = notes.map(note => note.split(':')[0]);
-  updateChildren($('notes'), (error ? [error] : notes.filter((_, i) => prefixes.indexOf(prefixes[i]) === i)).map(note => h('p', note)));
+  updateChildren(
+    $('notes'),
+    (error ? [error] : notes.filter((_, i) => prefixes.indexOf(prefixes[i]) === i)).map(note =>
+      h('p', note),
+    ),
+  );
 }
 
 // --- sampling ------------------------------------------------------------------------------------
 
-let latestSamplingId = 0, isSampling = false, sampledPrimaries = '';
-const reachablePrimaries = () => primaries().filter(node => node.answers).map(node => node.number).join();
+let latestSamplingId = 0,
+  isSampling = false,
+  sampledPrimaries = '';
+const reachablePrimaries = () =>
+  primaries()
+    .filter(node => node.answers)
+    .map(node => node.number)
+    .join();
 
 async function sampleMemory(options) {
-  const samplingId = ++latestSamplingId, keysAtStart = latest.activity?.keys;
+  const samplingId = ++latestSamplingId,
+    keysAtStart = latest.activity?.keys;
   isSampling = true;
   for (let request = options; samplingId === latestSamplingId; request = {}) {
     await whenVisible();
-    const isFirst = !latest.memory, nodes = reachablePrimaries(), memory = await callApi('memory', request);
+    const isFirst = !latest.memory,
+      nodes = reachablePrimaries(),
+      memory = await callApi('memory', request);
     if (samplingId !== latestSamplingId) return;
     if (memory.error) break;
     latest.memory = { ...memory, receivedAt: Date.now(), keysAtStart };
@@ -70,7 +109,12 @@ async function sampleMemory(options) {
     showLegend(sampleMemory);
     showNotes();
     // Avoid redrawing a screen while the user is reading it.
-    if (!location.hash || (isFirst && !urlParams().has('search')) || (urlParams().has('pattern') && !memory.is_growing)) showScreen();
+    if (
+      !location.hash ||
+      (isFirst && !urlParams().has('search')) ||
+      (urlParams().has('pattern') && !memory.is_growing)
+    )
+      showScreen();
     if (!memory.is_growing) break;
   }
   isSampling = false;
@@ -79,19 +123,44 @@ async function sampleMemory(options) {
 function resampleIfNeeded() {
   const { memory, activity } = latest;
   if (isSampling) return;
-  if (!memory || sampledPrimaries !== reachablePrimaries() || memory.notes.some(note => note.startsWith('Node'))) return sampleMemory({ again: !memory });
+  if (
+    !memory ||
+    sampledPrimaries !== reachablePrimaries() ||
+    memory.notes.some(note => note.startsWith('Node'))
+  )
+    return sampleMemory({ again: !memory });
   const difference = Math.abs((activity.keys ?? 0) - (memory.keysAtStart ?? 0));
   const isOld = Date.now() - memory.receivedAt > RESAMPLE_INTERVAL_MIN_MS;
-  if (memory.keys <= FEW_KEYS_MAX ? difference > 0 : difference > RESAMPLE_THRESHOLD * memory.keys && (isOld || !memory.is_estimate)) sampleMemory({ again: true });
+  if (
+    memory.keys <= FEW_KEYS_MAX
+      ? difference > 0
+      : difference > RESAMPLE_THRESHOLD * memory.keys && (isOld || !memory.is_estimate)
+  )
+    sampleMemory({ again: true });
 }
 
 // --- polling -------------------------------------------------------------------------------------
 
 function showServerInfo() {
-  const { server, is_cluster, requests_per_second: rate, database, databases } = latest.activity, count = primaries().length;
-  updateChildren($('source'), [server, is_cluster && `${count} ${count === 1 ? 'primary' : 'primaries'}`, rate != null && `${formatNumber(roundEstimate(rate))} requests per second`].filter(Boolean).join(' · '));
+  const { server, is_cluster, requests_per_second: rate, database, databases } = latest.activity,
+    count = primaries().length;
+  updateChildren(
+    $('source'),
+    [
+      server,
+      is_cluster && `${count} ${count === 1 ? 'primary' : 'primaries'}`,
+      rate != null && `${formatNumber(roundEstimate(rate))} requests per second`,
+    ]
+      .filter(Boolean)
+      .join(' · '),
+  );
   $('database').hidden = databases.length < 2;
-  updateChildren($('database'), databases.map(each => h('option', { value: each, selected: each === database ? '' : null }, `Database ${each}`)));
+  updateChildren(
+    $('database'),
+    databases.map(each =>
+      h('option', { value: each, selected: each === database ? '' : null }, `Database ${each}`),
+    ),
+  );
 }
 
 async function pollActivity() {
@@ -131,19 +200,21 @@ onhashchange = async () => {
 
 addEventListener('changed', ({ detail: isLarge }) => {
   showScreen();
-  if (isLarge || latest.memory?.keys <= FEW_KEYS_MAX) sampleMemory({ again: true }).then(showScreen);
+  if (isLarge || latest.memory?.keys <= FEW_KEYS_MAX)
+    sampleMemory({ again: true }).then(showScreen);
 });
 
 onkeydown = event => {
   if ($('ask').open) return;
   const isTyping = event.target.matches('input, textarea, select');
-  if (event.key === '/' && !isTyping) event.preventDefault(), $('find').focus();
+  if (event.key === '/' && !isTyping) (event.preventDefault(), $('find').focus());
   if (event.key === 'Escape') isTyping ? event.target.blur() : (location.hash = '');
 };
 
 $('search').onsubmit = event => {
   event.preventDefault();
-  const text = $('find').value, targetHash = text && screenHref(text.includes('*') ? 'search' : 'key', text);
+  const text = $('find').value,
+    targetHash = text && screenHref(text.includes('*') ? 'search' : 'key', text);
   targetHash === location.hash ? showScreen() : (location.hash = targetHash);
 };
 
@@ -156,14 +227,18 @@ $('database').onchange = async () => {
 };
 
 $('theme').onclick = () => {
-  const { dataset } = document.documentElement, isDark = dataset.theme ? dataset.theme === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches;
+  const { dataset } = document.documentElement,
+    isDark = dataset.theme
+      ? dataset.theme === 'dark'
+      : matchMedia('(prefers-color-scheme: dark)').matches;
   dataset.theme = isDark ? 'light' : 'dark';
 };
 
 $('lock').onclick = toggleLock;
 
 // On a phone, collapse the side panels so that only their one-line summaries are visible.
-narrowScreen.onchange = () => document.querySelectorAll('#side > details').forEach(each => (each.open = !narrowScreen.matches));
+narrowScreen.onchange = () =>
+  document.querySelectorAll('#side > details').forEach(each => (each.open = !narrowScreen.matches));
 narrowScreen.onchange();
 new ResizeObserver(layOutTiles).observe($('map'));
 

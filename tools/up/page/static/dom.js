@@ -17,7 +17,10 @@ export function setHtml(element, html) {
   const key = active?.dataset.key;
   element.innerHTML = html;
   lastHtml.set(element, html);
-  if (key) (element.querySelector(`[data-key="${CSS.escape(key)}"]`) ?? element.querySelector('button'))?.focus();
+  if (key)
+    (
+      element.querySelector(`[data-key="${CSS.escape(key)}"]`) ?? element.querySelector('button')
+    )?.focus();
   return true;
 }
 
@@ -27,7 +30,9 @@ export function setText(element, text) {
 
 // Cached element sizes. Querying the browser while painting would force a reflow.
 const sizes = new WeakMap();
-const resizeObserver = new ResizeObserver(entries => entries.forEach(entry => sizes.delete(entry.target)));
+const resizeObserver = new ResizeObserver(entries =>
+  entries.forEach(entry => sizes.delete(entry.target)),
+);
 export function sizeOf(element) {
   if (!sizes.has(element)) {
     sizes.set(element, { w: element.clientWidth, h: element.clientHeight });

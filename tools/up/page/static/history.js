@@ -26,7 +26,11 @@ export class StateHistory {
       const event = log[this.appliedCount++];
       applyEvent(this.state, event);
       hasChanged ||= event.what !== 'load';
-      if (this.appliedCount % EVENTS_PER_SNAPSHOT === 0) this.snapshots.push({ appliedCount: this.appliedCount, state: structuredClone(this.state) });
+      if (this.appliedCount % EVENTS_PER_SNAPSHOT === 0)
+        this.snapshots.push({
+          appliedCount: this.appliedCount,
+          state: structuredClone(this.state),
+        });
     }
     this.trimLog(log);
     return hasChanged;
@@ -50,7 +54,9 @@ export class StateHistory {
     const droppedCount = this.snapshots[1].appliedCount;
     log.splice(0, droppedCount);
     this.appliedCount -= droppedCount;
-    this.snapshots = this.snapshots.slice(1).map(snapshot => ({ ...snapshot, appliedCount: snapshot.appliedCount - droppedCount }));
+    this.snapshots = this.snapshots
+      .slice(1)
+      .map(snapshot => ({ ...snapshot, appliedCount: snapshot.appliedCount - droppedCount }));
     this.earliestTime = this.snapshots[0].state.t;
   }
 }

@@ -37,9 +37,14 @@ export class Live {
       // A hidden page doesn't display the load, so avoid burdening the cluster with measuring it.
       const quiet = document.hidden ? '&quiet=1' : '';
       try {
-        const response = await fetch(`/events?after=${this.lastSeq}${quiet}`, { headers: this.headers(), signal: this.abortController.signal });
+        const response = await fetch(`/events?after=${this.lastSeq}${quiet}`, {
+          headers: this.headers(),
+          signal: this.abortController.signal,
+        });
         if (response.status === 403) {
-          const problem = this.token ? 'The access token of this page is no longer valid' : 'This page has no access token';
+          const problem = this.token
+            ? 'The access token of this page is no longer valid'
+            : 'This page has no access token';
           this.onChange(`${problem}. Reopen it with: clustrio page`);
           return;
         }
@@ -65,7 +70,8 @@ export class Live {
     this.log.push(event);
     // Delays only increase the offset, so the smallest value is the most accurate.
     const offset = performance.now() - event.t;
-    if (this.clockOffset === null || offset < this.clockOffset || this.log.length === 1) this.clockOffset = offset;
+    if (this.clockOffset === null || offset < this.clockOffset || this.log.length === 1)
+      this.clockOffset = offset;
   }
 
   // Nothing to do: past events are in the log, and the server pushes new ones.
@@ -79,7 +85,11 @@ export class Live {
   async act(verb, n, params = {}) {
     const path = ACTION_PATHS[verb] ?? `/nodes/${n}/${verb}`;
     try {
-      const response = await fetch(path, { method: 'POST', headers: this.headers(), body: JSON.stringify(params) });
+      const response = await fetch(path, {
+        method: 'POST',
+        headers: this.headers(),
+        body: JSON.stringify(params),
+      });
       const result = await response.json();
       return result.error && `${result.error}: ${result.next}`;
     } catch {

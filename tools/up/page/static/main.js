@@ -4,7 +4,13 @@ import { $, reducedMotion, setHtml, setText, sizeOf } from './dom.js';
 import { StateHistory } from './history.js';
 import { formatClock } from './messages.js';
 import { slotCountOf } from './nodes.js';
-import { paintHeadline, paintIncidentLog, paintNodeList, paintPlan, paintToolbar } from './panels.js';
+import {
+  paintHeadline,
+  paintIncidentLog,
+  paintNodeList,
+  paintPlan,
+  paintToolbar,
+} from './panels.js';
 import { focusNode, nodesInRingOrder, paintAnimations, paintRing } from './ring.js';
 import { Source } from './source.js';
 import { TimeScale } from './time-scale.js';
@@ -16,7 +22,18 @@ const REPLAY_TAIL_MS = 3000;
 const STEP_MS = 1700;
 // The repaint interval for text while there are no new events.
 const IDLE_REPAINT_MS = 100;
-const SHORTCUTS = { k: 'kill', p: 'pause', c: 'isolate', s: 'throttle', t: 'failover', m: 'move', r: 'heal', a: 'add', w: 'wipe', escape: 'cancel' };
+const SHORTCUTS = {
+  k: 'kill',
+  p: 'pause',
+  c: 'isolate',
+  s: 'throttle',
+  t: 'failover',
+  m: 'move',
+  r: 'heal',
+  a: 'add',
+  w: 'wipe',
+  escape: 'cancel',
+};
 
 // The event source's current error or status message, if any.
 let sourceStatus = '';
@@ -26,9 +43,24 @@ const source = new Source(text => {
 });
 const stateHistory = new StateHistory();
 const timeScale = new TimeScale(!source.isLive);
-const view = { t: 0, earliestTime: 0, latestTime: 0, isPlaying: true, pauseAt: Infinity, replayEndsAt: Infinity, speed: 'auto', selectedNode: 1, moveSource: null, searchedKey: '', hasShortcuts: true, followsLive: true, isLive: source.isLive };
+const view = {
+  t: 0,
+  earliestTime: 0,
+  latestTime: 0,
+  isPlaying: true,
+  pauseAt: Infinity,
+  replayEndsAt: Infinity,
+  speed: 'auto',
+  selectedNode: 1,
+  moveSource: null,
+  searchedKey: '',
+  hasShortcuts: true,
+  followsLive: true,
+  isLive: source.isLive,
+};
 // Return the screen time since `t`. With reduced motion, animations finish immediately.
-view.elapsedSince = t => (reducedMotion.matches ? Infinity : timeScale.toScreenTime(view.t) - timeScale.toScreenTime(t));
+view.elapsedSince = t =>
+  reducedMotion.matches ? Infinity : timeScale.toScreenTime(view.t) - timeScale.toScreenTime(t);
 
 // --- playback: a live cluster in real time, and simulations and replays in slow motion -----------
 
@@ -56,7 +88,8 @@ const presentTime = () => source.now() - source.delay;
 
 function paint() {
   const state = stateHistory.state;
-  if (!state.nodes.has(view.selectedNode) && state.nodes.size) view.selectedNode = state.nodes.keys().next().value;
+  if (!state.nodes.has(view.selectedNode) && state.nodes.size)
+    view.selectedNode = state.nodes.keys().next().value;
   // If there is no cluster yet, the headline shows the message instead.
   $('offline').hidden = !sourceStatus || !state.nodes.size;
   setText($('offline'), sourceStatus);
@@ -139,13 +172,15 @@ function runCommand(verb, n = view.selectedNode) {
   else if (verb === 'move') view.moveSource = slotCountOf(state, n) ? n : null;
   else if (verb === 'add') view.isLive && sendAction('add', n, {});
   else if (verb === 'wipe') state.plan && sendAction(verb, n);
-  else if ((verb === 'heal') === Boolean(node.fault)) sendAction(node.crashed ? 'restart' : verb, n);
+  else if ((verb === 'heal') === Boolean(node.fault))
+    sendAction(node.crashed ? 'restart' : verb, n);
   paint();
 }
 
 function resizeCluster(name, delta) {
   // Use the latest plan, because the displayed state may be in the past.
-  const { shards, replicas } = source.log.findLast(event => event.what === 'plan') ?? stateHistory.state.plan;
+  const { shards, replicas } =
+    source.log.findLast(event => event.what === 'plan') ?? stateHistory.state.plan;
   const shape = { shards, replicas };
   sendAction('shape', null, { ...shape, [name]: shape[name] + delta });
 }
@@ -161,7 +196,10 @@ function togglePlayback() {
 function stepToEvent(direction) {
   const isEvent = event => event.what !== 'load';
   const pastEvents = source.log.slice(0, stateHistory.appliedCount).filter(isEvent);
-  const event = direction > 0 ? source.log.slice(stateHistory.appliedCount).find(isEvent) : pastEvents.findLast(other => other.t < pastEvents.at(-1).t);
+  const event =
+    direction > 0
+      ? source.log.slice(stateHistory.appliedCount).find(isEvent)
+      : pastEvents.findLast(other => other.t < pastEvents.at(-1).t);
   if (!event) return;
   const next = source.log.find(other => isEvent(other) && other.t > event.t);
   timeScale.setSlowMotion(true);
@@ -179,7 +217,9 @@ function replayFrom(t) {
   view.speed = $('speed').value = 'auto';
   view.isPlaying = true;
   view.followsLive = false;
-  if (source.isLive) view.replayEndsAt = stateHistory.state.incidents.find(incident => incident.t === t).availableAt + REPLAY_TAIL_MS;
+  if (source.isLive)
+    view.replayEndsAt =
+      stateHistory.state.incidents.find(incident => incident.t === t).availableAt + REPLAY_TAIL_MS;
   timeScale.setSlowMotion(true);
   view.pauseAt = Infinity;
   seek(Math.max(view.earliestTime, t - 400));
@@ -189,7 +229,8 @@ function replayFrom(t) {
 function toggleTheme() {
   const root = document.documentElement;
   const dark = matchMedia('(prefers-color-scheme: dark)').matches;
-  root.dataset.theme = (root.dataset.theme ?? (dark ? 'dark' : 'light')) === 'dark' ? 'light' : 'dark';
+  root.dataset.theme =
+    (root.dataset.theme ?? (dark ? 'dark' : 'light')) === 'dark' ? 'light' : 'dark';
 }
 
 async function copyLink() {
@@ -207,7 +248,15 @@ async function copyLink() {
 async function restart(options) {
   if (!(await source.startCluster(options))) return;
   stateHistory.reset();
-  Object.assign(view, { t: 0, earliestTime: 0, latestTime: 0, isPlaying: true, pauseAt: Infinity, selectedNode: 1, moveSource: null });
+  Object.assign(view, {
+    t: 0,
+    earliestTime: 0,
+    latestTime: 0,
+    isPlaying: true,
+    pauseAt: Infinity,
+    selectedNode: 1,
+    moveSource: null,
+  });
 }
 
 const BUTTON_HANDLERS = {
@@ -249,11 +298,19 @@ function moveFocus(element, step) {
 
 document.addEventListener('keydown', event => {
   const element = document.activeElement;
-  if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') || element.matches('#find, select')) return;
+  if (
+    event.ctrlKey ||
+    event.metaKey ||
+    event.altKey ||
+    document.querySelector('dialog[open]') ||
+    element.matches('#find, select')
+  )
+    return;
   const key = event.key.toLowerCase();
   const isNode = element.matches('.node');
   if (isNode && (key === 'enter' || key === ' ')) selectNode(+element.dataset.n);
-  else if (isNode && key.startsWith('arrow')) moveFocus(element, ['arrowright', 'arrowdown'].includes(key) ? 1 : -1);
+  else if (isNode && key.startsWith('arrow'))
+    moveFocus(element, ['arrowright', 'arrowdown'].includes(key) ? 1 : -1);
   else if (!view.hasShortcuts && key !== 'escape') return;
   else if (SHORTCUTS[key]) runCommand(SHORTCUTS[key]);
   else if (key === ' ' && !element.matches('button, summary, input')) togglePlayback();
@@ -271,7 +328,12 @@ $('find').addEventListener('keydown', event => event.key === 'Escape' && event.t
 $('seek').addEventListener('input', event => {
   const { begin } = visibleRange(view, timeScale, sizeOf($('chart')).w);
   view.isPlaying = view.followsLive = false;
-  seek(Math.max(view.earliestTime, Math.min(timeScale.toClusterTime(Math.max(begin, +event.target.value)), view.latestTime)));
+  seek(
+    Math.max(
+      view.earliestTime,
+      Math.min(timeScale.toClusterTime(Math.max(begin, +event.target.value)), view.latestTime),
+    ),
+  );
   paint();
 });
 $('speed').addEventListener('change', event => {
@@ -313,7 +375,9 @@ function onAnimationFrame(now) {
   }
   const isAdvancing = view.isPlaying && !view.isActionPending && source.log.length;
   if (isAdvancing) {
-    const hasChanged = seek(Math.min(Math.max(presentTime(), view.t), nextClusterTime(elapsed), view.pauseAt));
+    const hasChanged = seek(
+      Math.min(Math.max(presentTime(), view.t), nextClusterTime(elapsed), view.pauseAt),
+    );
     if (view.t >= view.pauseAt) togglePlayback();
     if (view.t >= view.replayEndsAt) goToPresent();
     if (hasChanged) paint();

@@ -23,42 +23,94 @@ export const formatNodeList = nodeNumbers =>
       ? `nodes ${nodeNumbers[0]}, ${nodeNumbers[1]} and ${nodeNumbers.length - 2} others`
       : `nodes ${nodeNumbers.slice(0, -1).join(', ')} and ${nodeNumbers.at(-1)}`;
 
-const FRACTION_NAMES = { 17: 'a sixth', 20: 'a fifth', 25: 'a quarter', 33: 'a third', 50: 'half', 67: 'two thirds', 100: 'all' };
+const FRACTION_NAMES = {
+  17: 'a sixth',
+  20: 'a fifth',
+  25: 'a quarter',
+  33: 'a third',
+  50: 'half',
+  67: 'two thirds',
+  100: 'all',
+};
 function formatShare(slots) {
   const percent = Math.round((slots / SLOT_COUNT) * 100);
   return FRACTION_NAMES[percent] ?? (percent ? `${percent}%` : 'less than 1%');
 }
-export const formatShareOfKeys = slots => (formatShare(slots) === 'all' ? 'all keys' : `${formatShare(slots)} of all keys`);
+export const formatShareOfKeys = slots =>
+  formatShare(slots) === 'all' ? 'all keys' : `${formatShare(slots)} of all keys`;
 
-export const formatNodeTimeout = state => (state.nodeTimeout === 1000 ? 'a second' : `${Math.round(state.nodeTimeout / 100) / 10}\u00a0seconds`);
+export const formatNodeTimeout = state =>
+  state.nodeTimeout === 1000
+    ? 'a second'
+    : `${Math.round(state.nodeTimeout / 100) / 10}\u00a0seconds`;
 
 // Why a node is suspected. The nodes don't report how it is unreachable, but the fault implies that.
-const UNREACHABLE_REASONS = { kill: 'Its port refuses connections.', isolate: 'Not even its machine answers.' };
-export const suspicionReason = (state, node) => (node.unreachable ? (UNREACHABLE_REASONS[node.fault] ?? 'It is unreachable.') : `It has been silent for ${formatNodeTimeout(state)}.`);
+const UNREACHABLE_REASONS = {
+  kill: 'Its port refuses connections.',
+  isolate: 'Not even its machine answers.',
+};
+export const suspicionReason = (state, node) =>
+  node.unreachable
+    ? (UNREACHABLE_REASONS[node.fault] ?? 'It is unreachable.')
+    : `It has been silent for ${formatNodeTimeout(state)}.`;
 
 export const FAULT_LABELS = {
-  kill: { verb: 'killed', state: 'killed', repair: 'Restart #', healedMessage: 'You restarted node #.' },
+  kill: {
+    verb: 'killed',
+    state: 'killed',
+    repair: 'Restart #',
+    healedMessage: 'You restarted node #.',
+  },
   pause: {
     verb: 'froze',
     state: 'frozen',
     repair: 'Unfreeze #',
     healedMessage: 'You unfroze node #. It has not noticed yet that it was frozen.',
   },
-  isolate: { verb: 'cut off', state: 'cut off', repair: 'Reconnect #', healedMessage: 'You reconnected node #.' },
-  throttle: { verb: 'slowed down', state: 'slow', repair: 'Speed # up', healedMessage: 'Node # is back to full speed.' },
+  isolate: {
+    verb: 'cut off',
+    state: 'cut off',
+    repair: 'Reconnect #',
+    healedMessage: 'You reconnected node #.',
+  },
+  throttle: {
+    verb: 'slowed down',
+    state: 'slow',
+    repair: 'Speed # up',
+    healedMessage: 'Node # is back to full speed.',
+  },
   // There is no undo, because the cluster repairs this fault automatically.
   wipe: { verb: 'wiped', state: 'wiped' },
 };
-export const formatShape = ({ shards, replicas }) => `${formatCount(shards, 'shard')} with ${formatCount(replicas, 'replica')}${shards > 1 ? ' each' : ''}`;
+export const formatShape = ({ shards, replicas }) =>
+  `${formatCount(shards, 'shard')} with ${formatCount(replicas, 'replica')}${shards > 1 ? ' each' : ''}`;
 // Prefixes for the plan states of a self-managing cluster. The nodes supply the reason.
-const PLAN_STATE_PREFIXES = { working: 'Next: ', waiting: 'Waiting: ', 'needs-nodes': 'More nodes are needed: ', blocked: 'The nodes need your help: ' };
+const PLAN_STATE_PREFIXES = {
+  working: 'Next: ',
+  waiting: 'Waiting: ',
+  'needs-nodes': 'More nodes are needed: ',
+  blocked: 'The nodes need your help: ',
+};
 export const isPlanPending = state => Boolean(PLAN_STATE_PREFIXES[state.plan?.state]);
-export const describePlan = ({ state, reason }) => `${escapeHtml(capitalize((reason.startsWith('waiting') ? '' : PLAN_STATE_PREFIXES[state] ?? '') + reason))}.`;
+export const describePlan = ({ state, reason }) =>
+  `${escapeHtml(capitalize((reason.startsWith('waiting') ? '' : (PLAN_STATE_PREFIXES[state] ?? '')) + reason))}.`;
 
 const PLAN_STEP_QUESTIONS = {
-  forget: { question: 'Why forget it?', answer: 'A node with the same name but a new ID has appeared, which proves that the old node will never return with its data.' },
-  follow: { question: 'Who decides that?', answer: 'There is no coordinator. Every node computes the next step from the state that the nodes gossip, and the node responsible for that step carries it out once a majority agrees. Replicas are spread across zones.' },
-  'take-over': { question: 'Why no election?', answer: 'Too few primaries are left to vote. It is still safe, because the old primary has restarted without its data and cannot be serving these slots.' },
+  forget: {
+    question: 'Why forget it?',
+    answer:
+      'A node with the same name but a new ID has appeared, which proves that the old node will never return with its data.',
+  },
+  follow: {
+    question: 'Who decides that?',
+    answer:
+      'There is no coordinator. Every node computes the next step from the state that the nodes gossip, and the node responsible for that step carries it out once a majority agrees. Replicas are spread across zones.',
+  },
+  'take-over': {
+    question: 'Why no election?',
+    answer:
+      'Too few primaries are left to vote. It is still safe, because the old primary has restarted without its data and cannot be serving these slots.',
+  },
 };
 
 export const repairLabel = (fault, target) => FAULT_LABELS[fault].repair.replace('#', target);
@@ -77,20 +129,32 @@ const EVENT_DESCRIPTIONS = {
     const replicas = inSyncReplicasOf(state, event.n).map(node => node.n);
     const node = state.nodes.get(event.n);
     let effect = `It held ${formatShareOfKeys(slots)}, and had no replica.`;
-    if (event.fault === 'throttle') effect = `Each of its replies now takes up to ${event.ms}\u00a0ms longer.`;
-    else if (!slots) effect = node.primary ? `It was a replica of node ${node.primary}, so no requests are affected.` : 'It had no slots, so no requests are affected.';
-    else if (replicas.length) effect = `It held ${formatShareOfKeys(slots)}. ${capitalize(formatNodeList(replicas))} ${replicas.length > 1 ? 'are its replicas' : 'is its replica'}.`;
-    if (event.fault === 'wipe') return { text: `You wiped node ${event.n} and its disk. ${effect}` };
-    if (event.by === 'crash') return { text: `Node ${event.n} has crashed. ${effect} To see why, run: clustrio logs ${event.n}` };
+    if (event.fault === 'throttle')
+      effect = `Each of its replies now takes up to ${event.ms}\u00a0ms longer.`;
+    else if (!slots)
+      effect = node.primary
+        ? `It was a replica of node ${node.primary}, so no requests are affected.`
+        : 'It had no slots, so no requests are affected.';
+    else if (replicas.length)
+      effect = `It held ${formatShareOfKeys(slots)}. ${capitalize(formatNodeList(replicas))} ${replicas.length > 1 ? 'are its replicas' : 'is its replica'}.`;
+    if (event.fault === 'wipe')
+      return { text: `You wiped node ${event.n} and its disk. ${effect}` };
+    if (event.by === 'crash')
+      return {
+        text: `Node ${event.n} has crashed. ${effect} To see why, run: clustrio logs ${event.n}`,
+      };
     const text = `${{ demo: 'To show you what happens, we', outside: 'Another program' }[event.by] ?? 'You'} ${FAULT_LABELS[event.fault].verb} node ${event.n}. ${effect}`;
     if (event.fault !== 'isolate' || !slots) return { text };
     return {
       text,
       question: `What does node ${event.n} think?`,
-      answer: 'From its point of view, all the other nodes have failed. It keeps serving its clients until it has been out of contact with the majority for a while.',
+      answer:
+        'From its point of view, all the other nodes have failed. It keeps serving its clients until it has been out of contact with the majority for a while.',
     };
   },
-  healed: (state, event) => ({ text: FAULT_LABELS[event.fault].healedMessage.replace('#', event.n) }),
+  healed: (state, event) => ({
+    text: FAULT_LABELS[event.fault].healedMessage.replace('#', event.n),
+  }),
   suspected(state, event) {
     const reporters = sortNumbers(state.nodes.get(event.n).failureReports.map(report => report.by));
     const line = {
@@ -107,26 +171,33 @@ const EVENT_DESCRIPTIONS = {
     return {
       ...line,
       question: `Why wait ${formatNodeTimeout(state)}?`,
-      answer: 'A silent node may just be slow. The node timeout sets how long to wait. A shorter timeout detects failures sooner, but raises more false alarms. The others only act sooner if its machine refuses connections, or stops answering too.',
+      answer:
+        'A silent node may just be slow. The node timeout sets how long to wait. A shorter timeout detects failures sooner, but raises more false alarms. The others only act sooner if its machine refuses connections, or stops answering too.',
     };
   },
-  cleared: (state, event) => (event.left ? null : { mergeKey: `clear${event.n}`, text: `All primaries can reach node ${event.n} again.` }),
+  cleared: (state, event) =>
+    event.left
+      ? null
+      : { mergeKey: `clear${event.n}`, text: `All primaries can reach node ${event.n} again.` },
   failed: (state, event) => ({
     text: `${event.needed} of ${event.voters} primaries agree that node ${event.n} has failed.`,
     question: `Why ${event.needed}?`,
-    answer: 'More than half of all primaries must agree, so a few nodes that are cut off can never declare the others dead.',
+    answer:
+      'More than half of all primaries must agree, so a few nodes that are cut off can never declare the others dead.',
   }),
   stuck: (state, event) => ({
     text: event.voters
       ? `Only ${formatCount(event.voters, 'primary').replace('primarys', 'primaries')} can be reached, but ${event.needed} must agree before another node can take over.`
       : 'No primary is left to approve a takeover.',
     question: 'Why so strict?',
-    answer: 'To a node, "the others died" and "I was cut off" look the same. If no majority were needed, both halves would accept writes, and one half would lose them.',
+    answer:
+      'To a node, "the others died" and "I was cut off" look the same. If no majority were needed, both halves would accept writes, and one half would lose them.',
   }),
   asks: (state, event) => ({
     text: `Node ${event.n} is a replica of node ${event.place} and asks for votes.`,
     question: `Why node ${event.n}?`,
-    answer: 'The most up-to-date replica asks first. Each primary votes only once per round, so two replicas can never both win.',
+    answer:
+      'The most up-to-date replica asks first. Each primary votes only once per round, so two replicas can never both win.',
   }),
   vote(state, event) {
     const votes = sortNumbers(state.nodes.get(event.to).votes.map(vote => vote.by));
@@ -136,42 +207,74 @@ const EVENT_DESCRIPTIONS = {
       text: `${capitalize(formatNodeList(votes))} vote${votes.length > 1 ? '' : 's'} for node ${event.to}. ${missing > 0 ? `It needs ${formatCount(missing, 'more vote')}.` : 'It now has a majority.'}`,
     };
   },
-  refused: (state, event) => (VOTE_DENIAL_REASONS[event.why] ? { text: `Node ${event.by} does not vote for node ${event.to}, because ${VOTE_DENIAL_REASONS[event.why]}.` } : null),
+  refused: (state, event) =>
+    VOTE_DENIAL_REASONS[event.why]
+      ? {
+          text: `Node ${event.by} does not vote for node ${event.to}, because ${VOTE_DENIAL_REASONS[event.why]}.`,
+        }
+      : null,
   elected: (state, event) =>
     event.unvoted
       ? { text: `Node ${event.n} now serves the slots of node ${event.place}.` }
       : event.after === null
-      ? { text: `Node ${event.n} takes over from node ${event.place}, in a graceful failover.` }
-      : {
-          text: `Node ${event.n} wins the election and takes over from node ${event.place}.`,
-          question: 'Can a write be lost?',
-          answer: state.durablePrimaries.length
-            ? 'Not if it was acknowledged. These shards are durable: a primary only replies once a majority has the write, and only a node with all of those writes can win an election.'
-            : 'Yes. Replication is asynchronous: a primary replies to the client first and updates its replicas afterward. A write that it acknowledged just before it died may never have reached a replica. WAIT makes a write safer.',
-        },
+        ? { text: `Node ${event.n} takes over from node ${event.place}, in a graceful failover.` }
+        : {
+            text: `Node ${event.n} wins the election and takes over from node ${event.place}.`,
+            question: 'Can a write be lost?',
+            answer: state.durablePrimaries.length
+              ? 'Not if it was acknowledged. These shards are durable: a primary only replies once a majority has the write, and only a node with all of those writes can win an election.'
+              : 'Yes. Replication is asynchronous: a primary replies to the client first and updates its replicas afterward. A write that it acknowledged just before it died may never have reached a replica. WAIT makes a write safer.',
+          },
   orphaned: (state, event) => ({
     text: `${formatNumber(event.slots)} slots have no replica. ${state.nodes.get(event.n).fault === 'wipe' ? 'Their keys are lost' : `No node serves them until node ${event.n} returns`}.`,
   }),
-  stepped: (state, event) => ({ text: `Node ${event.n} cannot reach a majority, so it stops serving.` }),
+  stepped: (state, event) => ({
+    text: `Node ${event.n} cannot reach a majority, so it stops serving.`,
+  }),
   lost: (state, event) => ({
     text: `While it was cut off, node ${event.n} accepted ${formatCount(event.writes, 'write')} that never reached node ${event.to}. ${event.writes > 1 ? 'They are' : 'It is'} lost when node ${event.n} returns.`,
     question: 'Why are writes lost?',
-    answer: 'For a moment, this node and the majority both served the same slots. Only one version of the data can survive, and the majority decides which.',
+    answer:
+      'For a moment, this node and the majority both served the same slots. Only one version of the data can survive, and the majority decides which.',
   }),
   role: (state, event) =>
-    event.why === 'planned' ? { text: `Node ${event.n} starts a full sync from node ${event.of}.` } : event.why === 'ordered' ? { text: `Node ${event.n} is now a replica of node ${event.of} and syncs from it.` } : event.why === 'replaced' ? { text: `Node ${event.n} detects that it has been replaced. It is now a replica of node ${event.of} and syncs from it.` } : null,
+    event.why === 'planned'
+      ? { text: `Node ${event.n} starts a full sync from node ${event.of}.` }
+      : event.why === 'ordered'
+        ? { text: `Node ${event.n} is now a replica of node ${event.of} and syncs from it.` }
+        : event.why === 'replaced'
+          ? {
+              text: `Node ${event.n} detects that it has been replaced. It is now a replica of node ${event.of} and syncs from it.`,
+            }
+          : null,
   ready(state, event) {
     const node = state.nodes.get(event.n);
-    if (node.primary) return { text: `Node ${event.n} is now in sync and can take over if node ${node.primary} fails.` };
-    if (state.emptiedNodes.includes(event.n)) return { text: `Node ${event.n} serves its slots again, but their keys are lost.` };
-    return { text: slotCountOf(state, event.n) ? `Node ${event.n} serves its slots again.` : `Node ${event.n} is back.` };
+    if (node.primary)
+      return {
+        text: `Node ${event.n} is now in sync and can take over if node ${node.primary} fails.`,
+      };
+    if (state.emptiedNodes.includes(event.n))
+      return { text: `Node ${event.n} serves its slots again, but their keys are lost.` };
+    return {
+      text: slotCountOf(state, event.n)
+        ? `Node ${event.n} serves its slots again.`
+        : `Node ${event.n} is back.`,
+    };
   },
-  joined: (state, event) => ({ text: `Node ${event.n} has joined${event.total ? ` but has no slots yet. ${formatNumber(event.total)} slots are moving to it` : ''}.` }),
-  moving: (state, event) => ({ text: `You are moving ${formatCount(event.total, 'slot')} from node ${event.from} to node ${event.to}.` }),
+  joined: (state, event) => ({
+    text: `Node ${event.n} has joined${event.total ? ` but has no slots yet. ${formatNumber(event.total)} slots are moving to it` : ''}.`,
+  }),
+  moving: (state, event) => ({
+    text: `You are moving ${formatCount(event.total, 'slot')} from node ${event.from} to node ${event.to}.`,
+  }),
   slots(state, event) {
     if (event.why !== 'moved') return null;
     const node = state.nodes.get(event.to);
-    if (state.plan) return { mergeKey: `slots${event.to}`, text: `Node ${event.to} now has ${formatNumber(slotCountOf(state, event.to))} slots.` };
+    if (state.plan)
+      return {
+        mergeKey: `slots${event.to}`,
+        text: `Node ${event.to} now has ${formatNumber(slotCountOf(state, event.to))} slots.`,
+      };
     const remaining = (node.targetSlotCount ?? 0) - slotCountOf(state, event.to);
     const rest = `The other ${formatNumber(SLOT_COUNT - slotCountOf(state, event.to))} stayed where they were.`;
     return {
@@ -181,38 +284,64 @@ const EVENT_DESCRIPTIONS = {
           ? `${formatNumber(node.movingSlotCount - remaining)} of ${formatNumber(node.movingSlotCount)} slots have moved.`
           : `${formatNumber(node.isNew ? slotCountOf(state, event.to) : (node.movingSlotCount ?? slotCountOf(state, event.to)))} slots have moved. ${node.isNew ? rest : 'A single MOVED redirect is enough to update a client.'}`,
       question: 'What do clients notice?',
-      answer: 'The first request for a moved slot gets a MOVED reply: "ask that node, and remember it". Cluster-aware clients follow the redirect automatically.',
+      answer:
+        'The first request for a moved slot gets a MOVED reply: "ask that node, and remember it". Cluster-aware clients follow the redirect automatically.',
     };
   },
-  ordered: (state, event) => ({ text: `You asked node ${event.n} to take over from node ${event.place}. Node ${event.place} pauses its clients until node ${event.n} has caught up.` }),
+  ordered: (state, event) => ({
+    text: `You asked node ${event.n} to take over from node ${event.place}. Node ${event.place} pauses its clients until node ${event.n} has caught up.`,
+  }),
   scripted: (state, event) => ({
     text: `The next ${event.times > 1 ? `${formatNumber(event.times)} requests` : 'request'} for ${escapeHtml(event.key)} will be answered with ${escapeHtml(event.reply)}.`,
   }),
   trouble: (state, event) => ({ text: `That did not work: ${escapeHtml(event.text)}` }),
-  empty: (state, event) => ({ text: `Node ${event.n} restarts with the same name, but with no data and a new ID.` }),
-  step: (state, event) => ({ mergeKey: event.verb === 'move' ? `move${event.n}` : undefined, text: `${escapeHtml(capitalize(event.text))}.`, ...PLAN_STEP_QUESTIONS[event.verb] }),
+  empty: (state, event) => ({
+    text: `Node ${event.n} restarts with the same name, but with no data and a new ID.`,
+  }),
+  step: (state, event) => ({
+    mergeKey: event.verb === 'move' ? `move${event.n}` : undefined,
+    text: `${escapeHtml(capitalize(event.text))}.`,
+    ...PLAN_STEP_QUESTIONS[event.verb],
+  }),
   shape: (state, event) => ({ text: `The target size is now ${formatShape(event)}.` }),
   plan(state, event) {
     if (event.state === 'blocked') return { mergeKey: 'blocked', text: describePlan(event) };
     if (event.state !== 'done' || event.was === 'done') return null;
-    return { mergeKey: 'whole', isLast: true, text: `The cluster is healthy: ${formatShape(event)}.` };
+    return {
+      mergeKey: 'whole',
+      isLast: true,
+      text: `The cluster is healthy: ${formatShape(event)}.`,
+    };
   },
-  member: (state, event) => ({ text: `Node ${event.n} ${event.removed ? 'was removed from the cluster' : 'has joined the cluster again'}.` }),
+  member: (state, event) => ({
+    text: `Node ${event.n} ${event.removed ? 'was removed from the cluster' : 'has joined the cluster again'}.`,
+  }),
   left: (state, event) => ({ text: `Node ${event.n} is a spare with no data, so it was stopped.` }),
 };
 export const describeEvent = (state, event) => EVENT_DESCRIPTIONS[event.what]?.(state, event);
 
 // Return an incident's closing line. Keys become available first, and then requests succeed again.
 export function incidentSummary(incident) {
-  if (!incident.recoveredAt) return `All ${incident.hasLostShard ? 'slots' : 'keys'} are available again after ${formatSeconds(incident.availableAt - incident.t)}.`;
+  if (!incident.recoveredAt)
+    return `All ${incident.hasLostShard ? 'slots' : 'keys'} are available again after ${formatSeconds(incident.availableAt - incident.t)}.`;
   const recovery = `All requests are answered again after ${formatSeconds(incident.recoveredAt - incident.t)}.`;
-  return incident.failedRequestCount ? `${recovery} During the outage, ${formatNumber(incident.failedRequestCount)} of ${formatNumber(incident.requestCount)} test requests failed.` : recovery;
+  return incident.failedRequestCount
+    ? `${recovery} During the outage, ${formatNumber(incident.failedRequestCount)} of ${formatNumber(incident.requestCount)} test requests failed.`
+    : recovery;
 }
 
 export const incidentTitle = incident =>
   ({
-    fault: () => (incident.wipedNodes ? `${capitalize(formatNodeList(sortNumbers([...incident.wipedNodes])))} ${incident.wipedNodes.size > 1 ? 'lose their disks' : 'loses its disk'}` : incident.successor ? `Node ${incident.successor} replaces node ${incident.oldPrimary}` : `Trouble with ${formatNodeList(sortNumbers([...new Set(incident.faultyNodes)]))}`),
-    silence: () => (incident.successor ? `Node ${incident.successor} replaces node ${incident.oldPrimary}` : `Node ${incident.n} is silent`),
+    fault: () =>
+      incident.wipedNodes
+        ? `${capitalize(formatNodeList(sortNumbers([...incident.wipedNodes])))} ${incident.wipedNodes.size > 1 ? 'lose their disks' : 'loses its disk'}`
+        : incident.successor
+          ? `Node ${incident.successor} replaces node ${incident.oldPrimary}`
+          : `Trouble with ${formatNodeList(sortNumbers([...new Set(incident.faultyNodes)]))}`,
+    silence: () =>
+      incident.successor
+        ? `Node ${incident.successor} replaces node ${incident.oldPrimary}`
+        : `Node ${incident.n} is silent`,
     joined: () => `Node ${incident.n} joins`,
     moving: () => `Slots move away from node ${incident.n}`,
     healed: () => `Node ${incident.n} returns`,
@@ -225,11 +354,15 @@ export const incidentTitle = incident =>
 
 // Explanations of the redirects and errors that a client can get.
 export const REPLY_EXPLANATIONS = {
-  MOVED: 'MOVED means: "I don\'t have this slot, ask that node." The client retries on that node and updates its slot map.',
+  MOVED:
+    'MOVED means: "I don\'t have this slot, ask that node." The client retries on that node and updates its slot map.',
   ASK: 'ASK means: "This key has moved already, ask that node, but only this time." The slot is being migrated.',
-  CLUSTERDOWN: 'CLUSTERDOWN means: "Some slots have no owner." By default, nodes then reject all requests, so that applications never see partial data.',
-  TRYAGAIN: 'TRYAGAIN means: "Some of these keys have moved already, and some have not." Retry in a moment.',
+  CLUSTERDOWN:
+    'CLUSTERDOWN means: "Some slots have no owner." By default, nodes then reject all requests, so that applications never see partial data.',
+  TRYAGAIN:
+    'TRYAGAIN means: "Some of these keys have moved already, and some have not." Retry in a moment.',
   LOADING: 'LOADING means: "I am still loading my data from disk."',
-  'no reply': 'The node accepted the request but did not reply within half a second. It is frozen, or the machine is overloaded.',
+  'no reply':
+    'The node accepted the request but did not reply within half a second. It is frozen, or the machine is overloaded.',
   'no connection': 'Nothing is listening on the port of that node. The client tries another node.',
 };

@@ -2,7 +2,17 @@
 
 import { $, setHtml, setText } from './dom.js';
 import { headlineFor } from './headline.js';
-import { FAULT_LABELS, describePlan, escapeHtml, formatClock, formatNumber, formatSeconds, incidentSummary, incidentTitle, repairLabel } from './messages.js';
+import {
+  FAULT_LABELS,
+  describePlan,
+  escapeHtml,
+  formatClock,
+  formatNumber,
+  formatSeconds,
+  incidentSummary,
+  incidentTitle,
+  repairLabel,
+} from './messages.js';
 import { isDown, isServing, slotCountOf } from './nodes.js';
 import { SLOT_COUNT, keySlot, ownerOf, rangesOf } from './slots.js';
 import { shardFill, shardOutline } from './svg.js';
@@ -17,7 +27,9 @@ const FAULT_BUTTONS = [
 export function paintHeadline(state, problem) {
   const headline = headlineFor(state, problem);
   setText($('headline'), headline.text);
-  const button = headline.nodeToRepair ? `<button data-act="heal" data-n="${headline.nodeToRepair.n}" data-key="advice">${repairLabel(headline.nodeToRepair.fault, `node ${headline.nodeToRepair.n}`)}</button>` : '';
+  const button = headline.nodeToRepair
+    ? `<button data-act="heal" data-n="${headline.nodeToRepair.n}" data-key="advice">${repairLabel(headline.nodeToRepair.fault, `node ${headline.nodeToRepair.n}`)}</button>`
+    : '';
   setHtml($('advice'), `<span>${headline.advice}</span>${button}`);
 }
 
@@ -32,12 +44,22 @@ export function paintToolbar(state, view) {
     return;
   }
   const slots = slotCountOf(state, node.n);
-  const description = node.primary ? (isDown(node) ? `replaced by node ${node.primary}` : `replica of node ${node.primary}`) : slots ? `${formatNumber(slots)} slots` : 'no slots';
-  const button = (verb, text, key) => `<button data-act="${verb}" data-key="${verb}">${text}<kbd>${key}</kbd></button>`;
+  const description = node.primary
+    ? isDown(node)
+      ? `replaced by node ${node.primary}`
+      : `replica of node ${node.primary}`
+    : slots
+      ? `${formatNumber(slots)} slots`
+      : 'no slots';
+  const button = (verb, text, key) =>
+    `<button data-act="${verb}" data-key="${verb}">${text}<kbd>${key}</kbd></button>`;
   const wipe = state.plan ? button('wipe', 'Wipe its disk', 'W') : '';
   const buttons = node.fault
-    ? node.fault === 'wipe' ? '' : `<button class="go" data-act="heal" data-key="heal">${repairLabel(node.fault, 'it')}<kbd>R</kbd></button>${wipe}`
-    : wipe + FAULT_BUTTONS.map(tool => button(...tool)).join('') +
+    ? node.fault === 'wipe'
+      ? ''
+      : `<button class="go" data-act="heal" data-key="heal">${repairLabel(node.fault, 'it')}<kbd>R</kbd></button>${wipe}`
+    : wipe +
+      FAULT_BUTTONS.map(tool => button(...tool)).join('') +
       (node.primary ? button('failover', 'Take over', 'T') : '') +
       (slots && state.nodes.size > 1 ? button('move', 'Move slots', 'M') : '');
   setHtml(
@@ -110,10 +132,17 @@ function paintLines(list, incident, view) {
       list.append(item);
     }
     item.className = line.isSummary ? 'end' : '';
-    setText(item.firstChild, line.t === incident.t ? '0 s' : `+${formatSeconds(line.t - incident.t).slice(0, -2)}`);
+    setText(
+      item.firstChild,
+      line.t === incident.t ? '0 s' : `+${formatSeconds(line.t - incident.t).slice(0, -2)}`,
+    );
     const text = line.isSummary ? incidentSummary(incident) : line.text;
-    const question = line.question ? `<details><summary>${line.question}</summary><p>${line.answer}</p></details>` : '';
-    const replayButton = line.isSummary ? `<button data-do="again" data-t="${incident.t}" data-key="again${incident.t}" class="line">Watch again in slow motion</button>` : '';
+    const question = line.question
+      ? `<details><summary>${line.question}</summary><p>${line.answer}</p></details>`
+      : '';
+    const replayButton = line.isSummary
+      ? `<button data-do="again" data-t="${incident.t}" data-key="again${incident.t}" class="line">Watch again in slow motion</button>`
+      : '';
     setHtml(item.lastChild, `<span>${text}</span>${question}${replayButton}`);
     if (isNew && incident === view.incident) scrollToLine(item);
   });
@@ -131,10 +160,13 @@ function nodeIcon(node) {
 
 function statusOf(state, node) {
   if (node.removed) return '<span class="soft small">removed</span>';
-  if (node.fault) return `<span class="signal">${node.crashed ? 'crashed' : FAULT_LABELS[node.fault].state}</span>`;
+  if (node.fault)
+    return `<span class="signal">${node.crashed ? 'crashed' : FAULT_LABELS[node.fault].state}</span>`;
   if (node.failedAt) return '<span class="signal">failed</span>';
-  if (node.primary && state.lagBytes[node.n]) return `<span class="soft small">${(state.lagBytes[node.n] / 1e6).toFixed(1)} MB behind</span>`;
-  if (node.primary) return `<span class="soft small">${node.isSyncing ? 'syncing' : 'in sync'}</span>`;
+  if (node.primary && state.lagBytes[node.n])
+    return `<span class="soft small">${(state.lagBytes[node.n] / 1e6).toFixed(1)} MB behind</span>`;
+  if (node.primary)
+    return `<span class="soft small">${node.isSyncing ? 'syncing' : 'in sync'}</span>`;
   const slots = slotCountOf(state, node.n);
   return `<span class="soft small">${isServing(node) ? `${formatNumber(slots)} slots` : 'starting'}</span>`;
 }
@@ -149,22 +181,41 @@ export function paintPlan({ plan }) {
       `<button class="line" data-shape="${name}" data-by="${delta}" data-key="${name}${delta}" aria-label="One ${name.slice(0, -1)} ${label}" ${plan[name] + delta < min ? 'disabled' : ''}>${sign}</button>`;
     return `<div><span><b>${formatNumber(plan[name])}</b> ${name.slice(0, plan[name] === 1 ? -1 : undefined)}${suffix}</span>${button(-1, '−', 'fewer')}${button(1, '+', 'more')}</div>`;
   };
-  setHtml($('shape'), plan.shards === null ? '' : stepper('shards', 1, '') + stepper('replicas', 0, ' per shard'));
+  setHtml(
+    $('shape'),
+    plan.shards === null ? '' : stepper('shards', 1, '') + stepper('replicas', 0, ' per shard'),
+  );
   // After a manual change, automatic management is suspended until the shape is set again.
-  const resume = plan.reason.includes('set the shape') ? '<button class="line" data-shape="shards" data-by="0" data-key="resume">Resume automatic management</button>' : '';
-  const warnings = plan.warnings.map(text => `<p class="signal">Warning: ${escapeHtml(text)}.</p>`).join('');
-  setHtml($('planned'), `<p class="${plan.state === 'blocked' ? 'signal' : 'soft'}">${describePlan(plan)}</p>${resume}${warnings}`);
+  const resume = plan.reason.includes('set the shape')
+    ? '<button class="line" data-shape="shards" data-by="0" data-key="resume">Resume automatic management</button>'
+    : '';
+  const warnings = plan.warnings
+    .map(text => `<p class="signal">Warning: ${escapeHtml(text)}.</p>`)
+    .join('');
+  setHtml(
+    $('planned'),
+    `<p class="${plan.state === 'blocked' ? 'signal' : 'soft'}">${describePlan(plan)}</p>${resume}${warnings}`,
+  );
 }
 
 export function paintNodeList(state, view) {
   const firstSlot = node => rangesOf(state.slotMap, node.n)[0]?.first ?? SLOT_COUNT;
   const nodes = [...state.nodes.values()];
-  const primaries = nodes.filter(node => !node.primary || !state.nodes.has(node.primary)).sort((a, b) => firstSlot(a) - firstSlot(b));
-  const rows = primaries.flatMap(node => [node, ...nodes.filter(replica => replica.primary === node.n)]);
+  const primaries = nodes
+    .filter(node => !node.primary || !state.nodes.has(node.primary))
+    .sort((a, b) => firstSlot(a) - firstSlot(b));
+  const rows = primaries.flatMap(node => [
+    node,
+    ...nodes.filter(replica => replica.primary === node.n),
+  ]);
   const down = rows.filter(node => isDown(node) && !node.removed).length;
   const port = node => escapeHtml(node.addr.replace('127.0.0.1', ''));
-  const name = node => (node.primary ? (isDown(node) ? 'was replaced' : `replica of ${node.primary}`) : port(node));
-  setHtml($('count'), `${nodes.length} nodes${down ? `, <span class="signal">${down} down</span>` : ''}`);
+  const name = node =>
+    node.primary ? (isDown(node) ? 'was replaced' : `replica of ${node.primary}`) : port(node);
+  setHtml(
+    $('count'),
+    `${nodes.length} nodes${down ? `, <span class="signal">${down} down</span>` : ''}`,
+  );
   setHtml(
     $('nodes'),
     `${rows
@@ -179,9 +230,17 @@ export function paintNodeList(state, view) {
   setHtml(
     $('hot'),
     `<h2>Busiest keys</h2><ul class="hot">${hotKeys
-      .map(([key, share]) => `<li><button data-find="${escapeHtml(key)}" data-key="hot${escapeHtml(key)}"><span>${escapeHtml(key)}</span><b>${Math.round(100 * share)}%</b></button></li>`)
+      .map(
+        ([key, share]) =>
+          `<li><button data-find="${escapeHtml(key)}" data-key="hot${escapeHtml(key)}"><span>${escapeHtml(key)}</span><b>${Math.round(100 * share)}%</b></button></li>`,
+      )
       .join('')}</ul>`,
   );
   const owner = view.searchedKey && ownerOf(state.slotMap, keySlot(view.searchedKey));
-  setText($('found'), !view.searchedKey ? 'Its slot is marked on the ring.' : `Slot ${formatNumber(keySlot(view.searchedKey))}, on node ${owner ?? '–'}.`);
+  setText(
+    $('found'),
+    !view.searchedKey
+      ? 'Its slot is marked on the ring.'
+      : `Slot ${formatNumber(keySlot(view.searchedKey))}, on node ${owner ?? '–'}.`,
+  );
 }

@@ -3,7 +3,20 @@
 
 import { requestPaths } from './layout.js';
 import { inSyncReplicasOf, isDown, isServing, slotCountOf } from './nodes.js';
-import { CHECK_ICON, CROSS_ICON, circle, clamp01, coord, icon, lerp, lerpPoint, polarPoint, shardFill, shardOutline, text } from './svg.js';
+import {
+  CHECK_ICON,
+  CROSS_ICON,
+  circle,
+  clamp01,
+  coord,
+  icon,
+  lerp,
+  lerpPoint,
+  polarPoint,
+  shardFill,
+  shardOutline,
+  text,
+} from './svg.js';
 
 // The travel time of a request, and the interval between requests.
 const TRAVEL_MS = 620;
@@ -18,8 +31,11 @@ const SHARD_TILES_MAX = 4;
 // Return whether the cluster rejects all requests. This is assumed while some slots have no owner,
 // unless test requests have succeeded since.
 function isClusterDown(state) {
-  const failedPrimary = [...state.nodes.values()].find(node => node.failedAt && slotCountOf(state, node.n));
-  const laterSamples = failedPrimary && state.loadSamples.filter(sample => sample.t > failedPrimary.failedAt + 100);
+  const failedPrimary = [...state.nodes.values()].find(
+    node => node.failedAt && slotCountOf(state, node.n),
+  );
+  const laterSamples =
+    failedPrimary && state.loadSamples.filter(sample => sample.t > failedPrimary.failedAt + 100);
   return Boolean(failedPrimary) && !laterSamples.at(-1)?.ok;
 }
 const spaceInGap = (layout, gap) => gap * layout.primaryOrbit - 2 * layout.nodeRadius;
@@ -27,25 +43,33 @@ const spaceInGap = (layout, gap) => gap * layout.primaryOrbit - 2 * layout.nodeR
 export function paintClients(state, layout) {
   const paths = requestPaths(state, layout).filter((_, i) => i % 2 === 0);
   const [w, h] = [layout.nodeRadius * 1.6, layout.nodeRadius * 1.1];
-  let html = circle(layout, layout.primaryOrbit, 'fill="none" stroke="var(--hair)" stroke-width="1.5"');
+  let html = circle(
+    layout,
+    layout.primaryOrbit,
+    'fill="none" stroke="var(--hair)" stroke-width="1.5"',
+  );
   paths.forEach(({ clientAngle, gap }, i) => {
     if (spaceInGap(layout, gap) < 2.5 * w) return;
     const p = polarPoint(layout, layout.primaryOrbit, clientAngle);
     html += `<rect x="${coord(p.x - w / 2)}" y="${coord(p.y - h / 2)}" width="${coord(w)}" height="${coord(h)}" rx="5" fill="var(--raised)" stroke="var(--ink)" stroke-width="2"/>${drawShardTiles(state, p, w)}`;
-    if (i === 0 && layout.nodeRadius > 24) html += text({ x: p.x + w / 2 + 8, y: p.y + 5 }, 'clients', 'soft');
+    if (i === 0 && layout.nodeRadius > 24)
+      html += text({ x: p.x + w / 2 + 8, y: p.y + 5 }, 'clients', 'soft');
   });
   return html;
 }
 
 function drawShardTiles(state, p, w) {
-  const owners = new Map(state.slotMap.map(range => [state.nodes.get(range.n).shard, state.nodes.get(range.n)]));
+  const owners = new Map(
+    state.slotMap.map(range => [state.nodes.get(range.n).shard, state.nodes.get(range.n)]),
+  );
   if (owners.size > SHARD_TILES_MAX) return '';
   const side = (w * 0.62) / owners.size;
   return [...owners]
     .sort(([a], [b]) => a - b)
     .map(([shard, owner], i) => {
       const q = { x: p.x + ((i + 0.5) / owners.size - 0.5) * w * 0.86, y: p.y };
-      if (isClusterDown(state) || !isServing(owner)) return icon(q, Math.min(side, w * 0.24), CROSS_ICON, 'var(--signal)', 0.26);
+      if (isClusterDown(state) || !isServing(owner))
+        return icon(q, Math.min(side, w * 0.24), CROSS_ICON, 'var(--signal)', 0.26);
       return `<rect x="${coord(q.x - side / 2)}" y="${coord(q.y - w * 0.2)}" width="${coord(side)}" height="${coord(w * 0.4)}" rx="1.5" fill="${shardFill(shard)}" stroke="${shardOutline(shard)}"/>`;
     })
     .join('');
@@ -56,18 +80,21 @@ function drawShardTiles(state, p, w) {
 function* requestsInFlight(state, view, layout) {
   const last = state.loadSamples.at(-1);
   if (!last || view.t - last.t > 2000) return;
-  const interval = last.requests || last.ok + last.refused > 4 ? REQUEST_INTERVAL_MS : IDLE_REQUEST_INTERVAL_MS;
+  const interval =
+    last.requests || last.ok + last.refused > 4 ? REQUEST_INTERVAL_MS : IDLE_REQUEST_INTERVAL_MS;
   for (const [i, { clientAngle, n, nodeAngle, gap }] of requestPaths(state, layout).entries()) {
     const owner = state.nodes.get(n);
     const isFailed = isClusterDown(state) || !isServing(owner);
-    const replicas = !isFailed && state.durablePrimaries.includes(n) ? inSyncReplicasOf(state, n) : [];
+    const replicas =
+      !isFailed && state.durablePrimaries.includes(n) ? inSyncReplicasOf(state, n) : [];
     const travelMs = owner.fault === 'throttle' ? 4 * TRAVEL_MS : TRAVEL_MS;
     const first = Math.floor((view.t - (2 + REPLICATION_TIME_FACTOR) * travelMs) / interval);
     for (let k = first; k * interval <= view.t; k++) {
       const progress = (view.t - k * interval - i * 37) / travelMs;
       // Every other request is a read, which doesn't wait for replication.
       const repliesAt = replicas.length && k % 2 ? 1 + REPLICATION_TIME_FACTOR : 1;
-      if (progress >= 0 && progress <= repliesAt + 1) yield { clientAngle, nodeAngle, gap, owner, isFailed, replicas, progress, repliesAt };
+      if (progress >= 0 && progress <= repliesAt + 1)
+        yield { clientAngle, nodeAngle, gap, owner, isFailed, replicas, progress, repliesAt };
     }
   }
 }
@@ -78,19 +105,42 @@ export function paintRequests(state, view, layout) {
   const outgoing = [];
   const failed = [];
   const answered = new Map();
-  for (const { clientAngle, nodeAngle, gap, owner, isFailed, progress, repliesAt } of requestsInFlight(state, view, layout)) {
+  for (const {
+    clientAngle,
+    nodeAngle,
+    gap,
+    owner,
+    isFailed,
+    progress,
+    repliesAt,
+  } of requestsInFlight(state, view, layout)) {
     if (progress > 1 && progress < repliesAt) continue;
     const edge = Math.min(0.3, (layout.nodeRadius + 4) / layout.primaryOrbit / (gap / 2));
     const isReply = progress > 1;
-    const a = lerp(clientAngle, nodeAngle, lerp(edge, 1 - edge, isReply ? 1 + repliesAt - progress : progress));
+    const a = lerp(
+      clientAngle,
+      nodeAngle,
+      lerp(edge, 1 - edge, isReply ? 1 + repliesAt - progress : progress),
+    );
     const p = polarPoint(layout, layout.primaryOrbit + (isReply ? -1.5 : 1.5) * dotRadius, a);
-    const dots = !isReply ? outgoing : isFailed ? failed : (answered.get(owner.shard) ?? answered.set(owner.shard, []).get(owner.shard));
+    const dots = !isReply
+      ? outgoing
+      : isFailed
+        ? failed
+        : (answered.get(owner.shard) ?? answered.set(owner.shard, []).get(owner.shard));
     dots.push(p);
   }
-  const dots = (points, color, width) => `<path d="${points.map(p => `M${coord(p.x)} ${coord(p.y)}h0`).join('')}" stroke="${color}" stroke-width="${coord(width)}" stroke-linecap="round"/>`;
+  const dots = (points, color, width) =>
+    `<path d="${points.map(p => `M${coord(p.x)} ${coord(p.y)}h0`).join('')}" stroke="${color}" stroke-width="${coord(width)}" stroke-linecap="round"/>`;
   return (
     dots(outgoing, 'var(--ink)', 2 * dotRadius) +
-    [...answered].map(([shard, points]) => dots(points, shardOutline(shard), 2.6 * dotRadius + 1.5) + dots(points, shardFill(shard), 2.6 * dotRadius)).join('') +
+    [...answered]
+      .map(
+        ([shard, points]) =>
+          dots(points, shardOutline(shard), 2.6 * dotRadius + 1.5) +
+          dots(points, shardFill(shard), 2.6 * dotRadius),
+      )
+      .join('') +
     drawCrosses(failed, dotRadius * 1.1, dotRadius * 0.8)
   );
 }
@@ -107,8 +157,16 @@ export function paintReplication(state, view, layout) {
     if (progress <= 1 || progress >= repliesAt) continue;
     const k = (2 * (progress - 1)) / REPLICATION_TIME_FACTOR;
     for (const replica of replicas) {
-      const p = lerpPoint(layout.positions.get(owner.n), layout.positions.get(replica.n), k > 1 ? 2 - k : k);
-      html += circle(p, r, `fill="${k > 1 ? shardFill(owner.shard) : 'var(--ink)'}" stroke="var(--paper)" stroke-width="2"`);
+      const p = lerpPoint(
+        layout.positions.get(owner.n),
+        layout.positions.get(replica.n),
+        k > 1 ? 2 - k : k,
+      );
+      html += circle(
+        p,
+        r,
+        `fill="${k > 1 ? shardFill(owner.shard) : 'var(--ink)'}" stroke="var(--paper)" stroke-width="2"`,
+      );
       if (k > 1) html += icon(p, r * 1.3, CHECK_ICON, 'var(--on)');
     }
   }
@@ -119,14 +177,21 @@ export function paintReplication(state, view, layout) {
 const FAILED_REQUESTS_VISIBLE_MS = 12000;
 export function paintFailedRequests(state, view, layout) {
   const incident = state.incidents.at(-1);
-  if (!incident?.failedRequestCount || (incident.recoveredAt && view.t - incident.recoveredAt > FAILED_REQUESTS_VISIBLE_MS)) return '';
+  if (
+    !incident?.failedRequestCount ||
+    (incident.recoveredAt && view.t - incident.recoveredAt > FAILED_REQUESTS_VISIBLE_MS)
+  )
+    return '';
   const isWide = layout.w > 600;
   const cell = isWide ? 11 : 5.2;
   const columns = isWide ? 12 : 15;
   const rows = Math.floor((layout.h * (isWide ? 0.5 : 0.14)) / cell);
   const corner = { x: layout.w - (isWide ? 20 : 10) - columns * cell, y: isWide ? 30 : 14 };
   const shown = Math.min(incident.failedRequestCount, rows * columns);
-  const points = Array.from({ length: shown }, (_, i) => ({ x: corner.x + ((i % columns) + 0.5) * cell, y: corner.y + (Math.floor(i / columns) + 1.2) * cell }));
+  const points = Array.from({ length: shown }, (_, i) => ({
+    x: corner.x + ((i % columns) + 0.5) * cell,
+    y: corner.y + (Math.floor(i / columns) + 1.2) * cell,
+  }));
   return `${drawCrosses(points, cell * 0.29, cell * 0.17)}${text(corner, `<tspan class="bold">${incident.failedRequestCount}</tspan> failed`, 'signal')}`;
 }
 
@@ -141,7 +206,8 @@ export function paintPackets(state, view, layout) {
       const p = lerpPoint(a, b, clamp01(k));
       // Avoid covering the text in the center.
       const distance = Math.hypot(p.x - layout.x, p.y - layout.y);
-      if (distance > layout.nodeRadius * 3 && distance < layout.ringRadius - layout.ringWidth / 2) path += `M${coord(p.x)} ${coord(p.y)}h0`;
+      if (distance > layout.nodeRadius * 3 && distance < layout.ringRadius - layout.ringWidth / 2)
+        path += `M${coord(p.x)} ${coord(p.y)}h0`;
     });
   }
   return `<path d="${path}" stroke="var(--soft)" stroke-width="4" stroke-linecap="round"/>`;

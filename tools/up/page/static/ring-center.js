@@ -17,21 +17,32 @@ export function paintCenter(state, view, layout) {
   const candidates = candidatesOf(state);
   const suspect = suspectedPrimary(state, view);
   const timer = drawTimer(state, view, layout, suspect);
-  if (candidates.length) return candidates.map(node => drawVoteCount(node, view, layout)).join('') + timer;
+  if (candidates.length)
+    return candidates.map(node => drawVoteCount(node, view, layout)).join('') + timer;
   if (suspect) {
-    const votes = suspect.failedAt ? `${suspect.needed} of ${suspect.voters ?? suspect.needed} agree` : `${suspect.failureReports.length} of ${suspect.needed} needed`;
+    const votes = suspect.failedAt
+      ? `${suspect.needed} of ${suspect.voters ?? suspect.needed} agree`
+      : `${suspect.failureReports.length} of ${suspect.needed} needed`;
     return drawMessage(layout, suspect.failedAt ? 'Dead.' : 'Dead?', votes, 0.9, 'signal') + timer;
   }
   if (timer) return timer;
   const rate = requestsPerSecond(state);
-  return rate < REQUEST_RATE_MIN ? '' : drawMessage(layout, formatNumber(rate), 'requests per second', 1.5);
+  return rate < REQUEST_RATE_MIN
+    ? ''
+    : drawMessage(layout, formatNumber(rate), 'requests per second', 1.5);
 }
 
 // Position the button that generates traffic, for a live cluster that has no clients yet.
 export function placeTrafficButton(state, view, layout) {
   const button = $('send');
-  const isQuiet = !suspectedPrimary(state, view) && !candidatesOf(state).length && !drawTimer(state, view, layout);
-  button.hidden = !view.isLive || !isQuiet || !(state.isSendingRequests || requestsPerSecond(state) < REQUEST_RATE_MIN);
+  const isQuiet =
+    !suspectedPrimary(state, view) &&
+    !candidatesOf(state).length &&
+    !drawTimer(state, view, layout);
+  button.hidden =
+    !view.isLive ||
+    !isQuiet ||
+    !(state.isSendingRequests || requestsPerSecond(state) < REQUEST_RATE_MIN);
   setText(button, state.isSendingRequests ? 'Stop' : 'Send requests');
   button.className = state.isSendingRequests ? 'line' : 'go';
   button.style.left = `${layout.x}px`;
@@ -46,12 +57,28 @@ function requestsPerSecond(state) {
   const isSending = state.isSendingRequests || last.requests === undefined;
   const [before, ...samples] = state.loadSamples.slice(-11);
   const sent = samples.reduce((sum, sample) => sum + sample.ok + sample.refused, 0);
-  return (last.requests ?? 0) + (isSending && sent ? 10 * Math.round((100 * sent) / (last.t - before.t)) : 0);
+  return (
+    (last.requests ?? 0) +
+    (isSending && sent ? 10 * Math.round((100 * sent) / (last.t - before.t)) : 0)
+  );
 }
 
 function drawMessage(layout, title, subtitle, size, className = '') {
   const fontSize = Math.max(12, layout.nodeRadius * 0.44);
-  return text({ x: layout.x, y: layout.y + layout.nodeRadius * 0.2 * size }, title, `big mid bold ${className}`, layout.nodeRadius * size) + text({ x: layout.x, y: layout.y + layout.nodeRadius * 0.2 * size + fontSize * 1.7 }, subtitle, 'under mid soft', fontSize);
+  return (
+    text(
+      { x: layout.x, y: layout.y + layout.nodeRadius * 0.2 * size },
+      title,
+      `big mid bold ${className}`,
+      layout.nodeRadius * size,
+    ) +
+    text(
+      { x: layout.x, y: layout.y + layout.nodeRadius * 0.2 * size + fontSize * 1.7 },
+      subtitle,
+      'under mid soft',
+      fontSize,
+    )
+  );
 }
 
 function drawVoteCount(node, view, layout) {
@@ -59,12 +86,28 @@ function drawVoteCount(node, view, layout) {
   // Only count a vote once its animation has reached the candidate.
   const arrived = node.votes.filter(vote => view.elapsedSince(vote.t) > 850);
   const voteCount = arrived.length;
-  const scale = voteCount ? 1 + 0.14 * (1 - ease((view.elapsedSince(arrived.at(-1).t) - 850) / 400)) : 1;
+  const scale = voteCount
+    ? 1 + 0.14 * (1 - ease((view.elapsedSince(arrived.at(-1).t) - 850) / 400))
+    : 1;
   if (view.elapsedSince(node.votesRequestedAt) < 800) return '';
-  if (!node.votes.length) return drawSpeechBubble(p.x, p.y - p.r - 12, 'Vote for me?', Math.max(14, layout.nodeRadius * 0.55));
+  if (!node.votes.length)
+    return drawSpeechBubble(
+      p.x,
+      p.y - p.r - 12,
+      'Vote for me?',
+      Math.max(14, layout.nodeRadius * 0.55),
+    );
   const right = { x: p.x + layout.nodeRadius * 1.75, y: p.y + layout.nodeRadius * 0.2 };
   const fontSize = Math.max(12, layout.nodeRadius * 0.44);
-  return text(right, `${voteCount} of ${node.needed}`, 'bold halo', layout.nodeRadius * 1.1 * scale) + text({ x: right.x, y: right.y + fontSize * 1.4 }, voteCount >= node.needed ? 'a majority' : 'votes', 'soft halo', fontSize);
+  return (
+    text(right, `${voteCount} of ${node.needed}`, 'bold halo', layout.nodeRadius * 1.1 * scale) +
+    text(
+      { x: right.x, y: right.y + fontSize * 1.4 },
+      voteCount >= node.needed ? 'a majority' : 'votes',
+      'soft halo',
+      fontSize,
+    )
+  );
 }
 
 function drawSpeechBubble(x, y, label, fontSize) {
@@ -78,16 +121,37 @@ function drawTimer(state, view, layout, suspect) {
   const incident = state.incidents.at(-1);
   if (!incident || !['fault', 'silence'].includes(incident.kind)) return '';
   const isOver = incident.availableAt && incident.failoverMs;
-  if (isOver ? view.t - incident.availableAt > RESULT_VISIBLE_MS : !unservedSlotCount(state) && !suspect) return '';
+  if (
+    isOver
+      ? view.t - incident.availableAt > RESULT_VISIBLE_MS
+      : !unservedSlotCount(state) && !suspect
+  )
+    return '';
   const startedAt = suspect?.failureReports[0].t ?? candidatesOf(state)[0]?.votesRequestedAt;
-  const progress = isOver ? 1 - ease((view.elapsedSince(incident.availableAt) - 1100) / TIMER_MOVE_MS) : startedAt === undefined ? 0 : ease(view.elapsedSince(startedAt) / TIMER_MOVE_MS);
+  const progress = isOver
+    ? 1 - ease((view.elapsedSince(incident.availableAt) - 1100) / TIMER_MOVE_MS)
+    : startedAt === undefined
+      ? 0
+      : ease(view.elapsedSince(startedAt) / TIMER_MOVE_MS);
   const isWide = layout.w > 600;
   const size = lerp(layout.nodeRadius * 1.65, isWide ? 30 : 20, progress);
-  const corner = { x: layout.w - (isWide ? 24 : 14) - size * 1.7, y: layout.h - (isWide ? 42 : 26) };
+  const corner = {
+    x: layout.w - (isWide ? 24 : 14) - size * 1.7,
+    y: layout.h - (isWide ? 42 : 26),
+  };
   const p = lerpPoint({ x: layout.x, y: layout.y + layout.nodeRadius * 0.35 }, corner, progress);
   const label = formatSeconds(isOver ? incident.failoverMs : view.t - incident.t);
   const fontSize = Math.max(12, layout.nodeRadius * 0.44);
   const silent = [...state.nodes.values()].find(node => isDown(node) && !node.primary);
-  const caption = isOver ? 'without an owner' : silent ? `node ${silent.n} is ${['kill', 'wipe'].includes(silent.fault) ? 'gone' : 'silent'}` : '';
-  return text(p, label, `big mid bold ${isOver ? '' : 'signal'}`, size) + (progress === 0 ? text({ x: p.x, y: p.y + fontSize * 1.8 }, caption, 'under mid soft', fontSize) : '');
+  const caption = isOver
+    ? 'without an owner'
+    : silent
+      ? `node ${silent.n} is ${['kill', 'wipe'].includes(silent.fault) ? 'gone' : 'silent'}`
+      : '';
+  return (
+    text(p, label, `big mid bold ${isOver ? '' : 'signal'}`, size) +
+    (progress === 0
+      ? text({ x: p.x, y: p.y + fontSize * 1.8 }, caption, 'under mid soft', fontSize)
+      : '')
+  );
 }

@@ -4,7 +4,8 @@ export const SLOT_COUNT = 16384;
 
 const LAST_SLOT = SLOT_COUNT - 1;
 
-export const countSlots = ranges => ranges.reduce((sum, range) => sum + range.last - range.first + 1, 0);
+export const countSlots = ranges =>
+  ranges.reduce((sum, range) => sum + range.last - range.first + 1, 0);
 
 export const rangesOf = (slotMap, n) => slotMap.filter(range => range.n === n);
 
@@ -15,7 +16,10 @@ export function assignSlots(slotMap, ranges, n, electedAt) {
     assigned = assigned.flatMap(range =>
       range.last < first || range.first > last
         ? [range]
-        : [range.first < first && { ...range, last: first - 1 }, range.last > last && { ...range, first: last + 1 }].filter(Boolean),
+        : [
+            range.first < first && { ...range, last: first - 1 },
+            range.last > last && { ...range, first: last + 1 },
+          ].filter(Boolean),
     );
     assigned.push({ first, last, n, electedAt });
   }
@@ -23,7 +27,12 @@ export function assignSlots(slotMap, ranges, n, electedAt) {
   const merged = [];
   for (const range of assigned) {
     const previous = merged.at(-1);
-    if (previous && previous.n === range.n && previous.last + 1 === range.first && previous.electedAt === range.electedAt) {
+    if (
+      previous &&
+      previous.n === range.n &&
+      previous.last + 1 === range.first &&
+      previous.electedAt === range.electedAt
+    ) {
       merged[merged.length - 1] = { ...previous, last: range.last };
     } else merged.push(range);
   }
@@ -38,9 +47,11 @@ export function keySlot(key) {
   let crc = 0;
   for (const byte of bytes) {
     crc ^= byte << 8;
-    for (let bit = 0; bit < 8; bit++) crc = (crc & 0x8000 ? (crc << 1) ^ 0x1021 : crc << 1) & 0xffff;
+    for (let bit = 0; bit < 8; bit++)
+      crc = (crc & 0x8000 ? (crc << 1) ^ 0x1021 : crc << 1) & 0xffff;
   }
   return crc & LAST_SLOT;
 }
 
-export const ownerOf = (slotMap, slot) => slotMap.find(range => range.first <= slot && slot <= range.last)?.n;
+export const ownerOf = (slotMap, slot) =>
+  slotMap.find(range => range.first <= slot && slot <= range.last)?.n;

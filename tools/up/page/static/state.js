@@ -9,7 +9,18 @@ const LOAD_SAMPLES_MAX = 20;
 const INCIDENTS_MAX = 40;
 // Another fault within this time belongs to the same incident.
 const INCIDENT_WINDOW_MS = 15000;
-const INCIDENT_START_EVENTS = new Set(['fault', 'joined', 'moving', 'healed', 'ordered', 'scripted', 'suspected', 'trouble', 'shape', 'member']);
+const INCIDENT_START_EVENTS = new Set([
+  'fault',
+  'joined',
+  'moving',
+  'healed',
+  'ordered',
+  'scripted',
+  'suspected',
+  'trouble',
+  'shape',
+  'member',
+]);
 
 export const initialState = () => ({
   t: 0,
@@ -27,7 +38,14 @@ export const initialState = () => ({
   shownQuestions: new Map(),
 });
 
-const withNodeDefaults = node => ({ failureReports: [], votes: [], candidateFor: null, hasLostMajority: false, isFailoverBlocked: false, ...node });
+const withNodeDefaults = node => ({
+  failureReports: [],
+  votes: [],
+  candidateFor: null,
+  hasLostMajority: false,
+  isFailoverBlocked: false,
+  ...node,
+});
 
 export function applyEvent(state, event) {
   state.t = event.t;
@@ -47,11 +65,23 @@ function applyHello(state, event) {
   state.isSendingRequests = event.sending;
   state.plan = event.plan ?? null;
   const previousNodes = state.nodes;
-  const nodes = event.nodes.map(({ of: primary, copying: isSyncing, ...rest }) => ({ ...rest, primary, isSyncing }));
-  state.nodes = new Map(nodes.map(node => [node.n, withNodeDefaults({ ...previousNodes.get(node.n), removed: false, crashed: false, ...node })]));
-  state.slotMap = event.slots.map(([first, last, n]) => ({ first, last, n })).sort((a, b) => a.first - b.first);
+  const nodes = event.nodes.map(({ of: primary, copying: isSyncing, ...rest }) => ({
+    ...rest,
+    primary,
+    isSyncing,
+  }));
+  state.nodes = new Map(
+    nodes.map(node => [
+      node.n,
+      withNodeDefaults({ ...previousNodes.get(node.n), removed: false, crashed: false, ...node }),
+    ]),
+  );
+  state.slotMap = event.slots
+    .map(([first, last, n]) => ({ first, last, n }))
+    .sort((a, b) => a.first - b.first);
   for (const range of state.slotMap) state.nodes.get(range.n).shard ??= unusedShardIndex(state);
-  for (const node of state.nodes.values()) if (!node.primary) node.shard ??= unusedShardIndex(state);
+  for (const node of state.nodes.values())
+    if (!node.primary) node.shard ??= unusedShardIndex(state);
   for (const node of state.nodes.values()) node.shard ??= state.nodes.get(node.primary).shard;
 }
 
@@ -82,34 +112,70 @@ function findOrStartIncident(state, event) {
   const last = state.incidents.at(-1);
   if (!INCIDENT_START_EVENTS.has(event.what)) return last;
   // New nodes and suspected failures belong to the repair or scaling operation in progress.
-  if (state.plan && last && !last.healthyAt && (event.what === 'suspected' || (event.what === 'joined' && last.kind === 'shape'))) return last;
+  if (
+    state.plan &&
+    last &&
+    !last.healthyAt &&
+    (event.what === 'suspected' || (event.what === 'joined' && last.kind === 'shape'))
+  )
+    return last;
   const isOld = !last || last.availableAt || event.t - last.t > INCIDENT_WINDOW_MS;
   const isSameIncident =
-    event.what === 'healed' ? last && !last.availableAt : event.what === 'suspected' ? last && !isOld : last && !isOld && last.kind === 'fault' && event.what === 'fault';
+    event.what === 'healed'
+      ? last && !last.availableAt
+      : event.what === 'suspected'
+        ? last && !isOld
+        : last && !isOld && last.kind === 'fault' && event.what === 'fault';
   if (isSameIncident) return last;
   const kind = event.what === 'suspected' ? 'silence' : event.what;
-  state.incidents.push({ t: event.t, kind, n: event.n ?? event.from, faultyNodes: [], lines: [], failedRequestCount: 0, requestCount: 0 });
+  state.incidents.push({
+    t: event.t,
+    kind,
+    n: event.n ?? event.from,
+    faultyNodes: [],
+    lines: [],
+    failedRequestCount: 0,
+    requestCount: 0,
+  });
   if (state.incidents.length > INCIDENTS_MAX) state.incidents.shift();
   return state.incidents.at(-1);
 }
 
 const EVENT_HANDLERS = {
   fault(state, event, node, incident) {
-    Object.assign(node, { fault: event.fault, crashed: event.by === 'crash', ms: event.ms, silentSince: event.t, failureReports: [], votes: [], candidateFor: null, failedAt: false, hasLostMajority: false });
+    Object.assign(node, {
+      fault: event.fault,
+      crashed: event.by === 'crash',
+      ms: event.ms,
+      silentSince: event.t,
+      failureReports: [],
+      votes: [],
+      candidateFor: null,
+      failedAt: false,
+      hasLostMajority: false,
+    });
     state.emptiedNodes = [];
     incident.faultyNodes.push(event.n);
     if (event.fault === 'wipe') (incident.wipedNodes ??= new Set()).add(event.n);
   },
   healed(state, event, node) {
     const isSyncing = event.fault !== 'throttle' && !node.removed;
-    Object.assign(node, { fault: null, crashed: false, failureReports: [], failedAt: false, hasLostMajority: false, isSyncing });
+    Object.assign(node, {
+      fault: null,
+      crashed: false,
+      failureReports: [],
+      failedAt: false,
+      hasLostMajority: false,
+      isSyncing,
+    });
     node.isRestarting ||= event.fault === 'kill';
     for (const other of state.nodes.values()) other.isFailoverBlocked = false;
   },
   suspected(state, event, node) {
     node.unreachable = Boolean(event.unreachable);
     node.silentSince ??= event.unreachable ? event.t : event.t - state.nodeTimeout;
-    if (!node.failureReports.some(report => report.by === event.by)) node.failureReports.push({ by: event.by, t: event.t });
+    if (!node.failureReports.some(report => report.by === event.by))
+      node.failureReports.push({ by: event.by, t: event.t });
     node.needed = event.needed;
   },
   cleared(state, event, node) {
@@ -119,27 +185,61 @@ const EVENT_HANDLERS = {
   stuck: (state, event, node) => (node.isFailoverBlocked = true),
   failed: (state, event, node) => Object.assign(node, { failedAt: event.t, voters: event.voters }),
   stepped: (state, event, node) => (node.hasLostMajority = true),
-  asks: (state, event, node) => Object.assign(node, { candidateFor: event.place, votesRequestedAt: event.t, votes: [], needed: event.needed }),
+  asks: (state, event, node) =>
+    Object.assign(node, {
+      candidateFor: event.place,
+      votesRequestedAt: event.t,
+      votes: [],
+      needed: event.needed,
+    }),
   vote: (state, event) => state.nodes.get(event.to).votes.push({ by: event.by, t: event.t }),
   elected(state, event, node, incident) {
     Object.assign(node, { primary: null, candidateFor: null, votes: [], isSyncing: false });
     Object.assign(state.nodes.get(event.place), { primary: event.n, failureReports: [] });
-    if (incident) Object.assign(incident, { failoverMs: event.after, successor: event.n, oldPrimary: event.place });
+    if (incident)
+      Object.assign(incident, {
+        failoverMs: event.after,
+        successor: event.n,
+        oldPrimary: event.place,
+      });
   },
   slots(state, event) {
-    state.slotMap = assignSlots(state.slotMap, event.ranges, event.to, event.why === 'elected' ? event.t : undefined);
+    state.slotMap = assignSlots(
+      state.slotMap,
+      event.ranges,
+      event.to,
+      event.why === 'elected' ? event.t : undefined,
+    );
   },
   joined(state, event) {
     const migration = { targetSlotCount: event.total, movingSlotCount: event.total, isNew: true };
     const shard = unusedShardIndex(state);
-    state.nodes.set(event.n, withNodeDefaults({ n: event.n, id: event.id, addr: event.addr, zone: event.zone, primary: null, shard, fault: null, isSyncing: false, ...migration }));
+    state.nodes.set(
+      event.n,
+      withNodeDefaults({
+        n: event.n,
+        id: event.id,
+        addr: event.addr,
+        zone: event.zone,
+        primary: null,
+        shard,
+        fault: null,
+        isSyncing: false,
+        ...migration,
+      }),
+    );
   },
   left(state, event) {
     state.nodes.delete(event.n);
     for (const node of state.nodes.values()) if (node.primary === event.n) node.primary = null;
   },
   member(state, event, node, incident) {
-    Object.assign(node, { removed: event.removed, primary: null, isSyncing: false, failedAt: false });
+    Object.assign(node, {
+      removed: event.removed,
+      primary: null,
+      isSyncing: false,
+      failedAt: false,
+    });
     incident.isRemoval = event.removed;
   },
   role(state, event, node) {
@@ -148,7 +248,19 @@ const EVENT_HANDLERS = {
   },
   // The number now refers to the empty replacement node, which keeps its color until it joins a
   // shard.
-  renewed: (state, event, node) => state.nodes.set(event.n, withNodeDefaults({ n: event.n, id: event.id, addr: node.addr, zone: node.zone, shard: node.shard, primary: null, fault: null })),
+  renewed: (state, event, node) =>
+    state.nodes.set(
+      event.n,
+      withNodeDefaults({
+        n: event.n,
+        id: event.id,
+        addr: node.addr,
+        zone: node.zone,
+        shard: node.shard,
+        primary: null,
+        fault: null,
+      }),
+    ),
   step(state, event, node, incident) {
     if (incident && event.verb === 'give-up') incident.hasLostShard = true;
   },
@@ -164,7 +276,12 @@ const EVENT_HANDLERS = {
     }
     node.isSyncing = node.isRestarting = false;
   },
-  moving: (state, event) => Object.assign(state.nodes.get(event.to), { targetSlotCount: slotCountOf(state, event.to) + event.total, movingSlotCount: event.total, isNew: false }),
+  moving: (state, event) =>
+    Object.assign(state.nodes.get(event.to), {
+      targetSlotCount: slotCountOf(state, event.to) + event.total,
+      movingSlotCount: event.total,
+      isNew: false,
+    }),
 };
 
 // Add the event to the incident's log. Lines with the same `mergeKey` are merged.
@@ -184,8 +301,16 @@ function logEvent(state, event, incident) {
 }
 
 function closeIncidentIfAvailable(state, event, incident) {
-  if (!incident || incident.availableAt || !['slots', 'ready', 'renewed'].includes(event.what) || unservedSlotCount(state)) return;
-  const wasDown = ['fault', 'silence'].includes(incident.kind) && (event.why === 'elected' || incident.failedRequestCount);
+  if (
+    !incident ||
+    incident.availableAt ||
+    !['slots', 'ready', 'renewed'].includes(event.what) ||
+    unservedSlotCount(state)
+  )
+    return;
+  const wasDown =
+    ['fault', 'silence'].includes(incident.kind) &&
+    (event.why === 'elected' || incident.failedRequestCount);
   if (!wasDown) return;
   incident.availableAt = event.t;
   incident.lines.push({ t: event.t, id: `over${event.seq}`, isSummary: true });

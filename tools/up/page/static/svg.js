@@ -6,7 +6,10 @@ export const clamp01 = x => Math.max(0, Math.min(1, x));
 export const ease = x => clamp01(x) ** 2 * (3 - 2 * clamp01(x));
 export const lerp = (a, b, k) => a + (b - a) * k;
 export const lerpPoint = (p, q, k) => ({ x: lerp(p.x, q.x, k), y: lerp(p.y, q.y, k) });
-export const polarPoint = (center, r, angle) => ({ x: center.x + r * Math.cos(angle), y: center.y + r * Math.sin(angle) });
+export const polarPoint = (center, r, angle) => ({
+  x: center.x + r * Math.cos(angle),
+  y: center.y + r * Math.sin(angle),
+});
 
 // Return the path of an arc from angle `a` to `b`, clockwise if `b` is greater.
 export function arcPath(center, r, a, b) {
@@ -21,7 +24,8 @@ export const shardFill = shard => `var(--c${shard % 8})`;
 export const shardOutline = shard => `var(--e${shard % 8})`;
 export const shardStripeCount = shard => Math.floor(shard / 8);
 
-export const circle = (p, r, attributes) => `<circle cx="${coord(p.x)}" cy="${coord(p.y)}" r="${coord(r)}" ${attributes}/>`;
+export const circle = (p, r, attributes) =>
+  `<circle cx="${coord(p.x)}" cy="${coord(p.y)}" r="${coord(r)}" ${attributes}/>`;
 export const text = (p, content, className, size) =>
   `<text class="${className}" x="${coord(p.x)}" y="${coord(p.y)}" ${size ? `font-size="${coord(size)}"` : ''}>${content}</text>`;
 
@@ -34,6 +38,10 @@ export const icon = (p, size, path, color, width = 0.24) =>
 // merges with a shape of the same color.
 export function shardLine(p, q, width, shard) {
   const length = Math.hypot(q.x - p.x, q.y - p.y) || 1;
-  const line = (from, strokeWidth, color) => `<path d="M${coord(from.x)} ${coord(from.y)}L${coord(q.x)} ${coord(q.y)}" stroke="${color}" stroke-width="${coord(strokeWidth)}"/>`;
-  return line(p, width + 3, shardOutline(shard)) + line(lerpPoint(p, q, -4 / length), width, shardFill(shard));
+  const line = (from, strokeWidth, color) =>
+    `<path d="M${coord(from.x)} ${coord(from.y)}L${coord(q.x)} ${coord(q.y)}" stroke="${color}" stroke-width="${coord(strokeWidth)}"/>`;
+  return (
+    line(p, width + 3, shardOutline(shard)) +
+    line(lerpPoint(p, q, -4 / length), width, shardFill(shard))
+  );
 }

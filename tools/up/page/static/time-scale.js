@@ -4,7 +4,17 @@
 // A TimeScale maps cluster time to screen time by interpolating linearly between keyframes.
 
 // How long each decision stays on the screen.
-const DECISION_DISPLAY_MS = { fault: 1800, suspected: 1800, failed: 2200, asks: 2600, vote: 2300, elected: 2800, stepped: 1500, stuck: 1500, step: 1800 };
+const DECISION_DISPLAY_MS = {
+  fault: 1800,
+  suspected: 1800,
+  failed: 2200,
+  asks: 2600,
+  vote: 2300,
+  elected: 2800,
+  stepped: 1500,
+  stuck: 1500,
+  step: 1800,
+};
 // How long the last decision stays visible, in cluster time.
 const LAST_DECISION_MS = 120;
 // Simultaneous decisions are spaced this far apart, so that they are shown in sequence.
@@ -19,7 +29,8 @@ export function isDecision(event) {
   if (event.what === 'fault') return event.fault === 'kill' || event.fault === 'wipe';
   // A slot migration has many steps and is already animated.
   if (event.what === 'step') return event.verb !== 'move';
-  if (event.what === 'suspected' || event.what === 'vote') return event.count === 1 || event.count === event.needed;
+  if (event.what === 'suspected' || event.what === 'vote')
+    return event.count === 1 || event.count === event.needed;
   return event.what in DECISION_DISPLAY_MS;
 }
 
@@ -64,7 +75,10 @@ export class TimeScale {
       this.keyframes.pop();
       screenTime = Math.max(end.screenTime, before.screenTime + t - before.t);
     }
-    this.keyframes.push({ t, screenTime }, { t: t + LAST_DECISION_MS, screenTime: screenTime + DECISION_DISPLAY_MS[what] });
+    this.keyframes.push(
+      { t, screenTime },
+      { t: t + LAST_DECISION_MS, screenTime: screenTime + DECISION_DISPLAY_MS[what] },
+    );
   }
 
   // Convert cluster time to screen time, and vice versa.
@@ -87,7 +101,9 @@ export class TimeScale {
   // Return the slow-motion factor at time `t`, averaged over its scene.
   slowdownAt(t) {
     const scene = this.slowIntervals().findLast(([from, to]) => from <= t && t < to);
-    return scene ? (this.toScreenTime(scene[1]) - this.toScreenTime(scene[0])) / (scene[1] - scene[0]) : 1;
+    return scene
+      ? (this.toScreenTime(scene[1]) - this.toScreenTime(scene[0])) / (scene[1] - scene[0])
+      : 1;
   }
 
   // Return the slow-motion intervals as [start, end] pairs.

@@ -15,7 +15,8 @@ const MARGIN_TOP = 46;
 const MARGIN_BOTTOM = 26;
 
 const MARKER_LABELS = {
-  fault: event => `node ${event.n} ${event.by === 'crash' ? 'crashed' : FAULT_LABELS[event.fault].state}`,
+  fault: event =>
+    `node ${event.n} ${event.by === 'crash' ? 'crashed' : FAULT_LABELS[event.fault].state}`,
   healed: event => `node ${event.n} back`,
   suspected: () => '?',
   failed: () => 'agreed',
@@ -30,7 +31,9 @@ const MARKER_LABELS = {
   moving: () => 'slots move',
   ordered: event => `failover to node ${event.n}`,
 };
-const hasMarker = event => isDecision(event) || (event.what in MARKER_LABELS && !['suspected', 'vote', 'step'].includes(event.what));
+const hasMarker = event =>
+  isDecision(event) ||
+  (event.what in MARKER_LABELS && !['suspected', 'vote', 'step'].includes(event.what));
 
 // Return the chart's range in screen time: the most recent seconds, or the start of the run.
 export function visibleRange(view, timeScale, width) {
@@ -59,27 +62,47 @@ export function paintTimeline(log, view, timeScale) {
     setHtml($('past'), drawChart(log.slice(first, last + 1), timeScale, x, w, h));
     lastDraw = { last: log[last], w, h, length, begin, drawnAt: now };
   }
-  $('past').setAttribute('transform', `translate(${coord(((lastDraw.begin - begin) / length) * w)})`);
+  $('past').setAttribute(
+    'transform',
+    `translate(${coord(((lastDraw.begin - begin) / length) * w)})`,
+  );
   $('hand').setAttribute('transform', `translate(${coord(x(view.t))})`);
   $('hand').setAttribute('d', `M0 0V${h}`);
   const seek = $('seek');
-  Object.assign(seek, { min: Math.max(0, begin), max: end, step: 10, value: timeScale.toScreenTime(view.t) });
+  Object.assign(seek, {
+    min: Math.max(0, begin),
+    max: end,
+    step: 10,
+    value: timeScale.toScreenTime(view.t),
+  });
   seek.setAttribute('aria-valuetext', formatClock(view.t));
 }
 
 function drawChart(events, timeScale, x, w, h) {
   const baseline = h - MARGIN_BOTTOM;
   const samples = events.filter(event => event.what === 'load' && event.ok + event.refused);
-  const slowIntervals = timeScale.slowIntervals().filter(([from, to]) => x(to) > 0 && from <= events.at(-1).t);
-  const shades = slowIntervals.map(([from, to]) => `<rect x="${coord(x(from))}" width="${coord(x(to) - x(from))}" height="${h}" class="slow"/>`);
-  return shades.join('') + drawRequestOutcomes(events, samples, x, baseline) + drawMarkers(events, x, baseline, timeScale.hasSlowMotion) + drawRequestRate(samples, x, baseline) + drawTimeAxis(events, x, w, baseline, slowIntervals);
+  const slowIntervals = timeScale
+    .slowIntervals()
+    .filter(([from, to]) => x(to) > 0 && from <= events.at(-1).t);
+  const shades = slowIntervals.map(
+    ([from, to]) =>
+      `<rect x="${coord(x(from))}" width="${coord(x(to) - x(from))}" height="${h}" class="slow"/>`,
+  );
+  return (
+    shades.join('') +
+    drawRequestOutcomes(events, samples, x, baseline) +
+    drawMarkers(events, x, baseline, timeScale.hasSlowMotion) +
+    drawRequestRate(samples, x, baseline) +
+    drawTimeAxis(events, x, w, baseline, slowIntervals)
+  );
 }
 
 // Draw the shares of answered and failed test requests, stacked to 100%.
 function drawRequestOutcomes(events, samples, x, baseline) {
   const faults = events.filter(event => event.what === 'fault').map(event => event.t);
   const areas = { answered: '', failed: '', unknown: '' };
-  const add = (name, a, b, low, high) => (areas[name] += `M${coord(a)} ${coord(low)}V${coord(high)}H${coord(b + 0.3)}V${coord(low)}Z`);
+  const add = (name, a, b, low, high) =>
+    (areas[name] += `M${coord(a)} ${coord(low)}V${coord(high)}H${coord(b + 0.3)}V${coord(low)}Z`);
   // Label the first area of each kind that is wide enough.
   const runs = { answered: [], failed: [] };
   const extendRun = (name, isPresent, a, b) => {
@@ -94,7 +117,11 @@ function drawRequestOutcomes(events, samples, x, baseline) {
     const successRate = sample.ok / (sample.ok + sample.refused);
     const y = baseline - (baseline - MARGIN_TOP) * successRate;
     // If a sample spans a fault, attribute its failures to the time after the fault.
-    const [a, fault, b] = [since, faults.find(t => t > since && t < sample.t) ?? since, sample.t].map(x);
+    const [a, fault, b] = [
+      since,
+      faults.find(t => t > since && t < sample.t) ?? since,
+      sample.t,
+    ].map(x);
     if (fault > a) add('answered', a, fault, baseline, MARGIN_TOP);
     if (successRate > 0) add('answered', fault, b, baseline, y);
     if (successRate < 1) add('failed', fault, b, y, MARGIN_TOP);
@@ -127,11 +154,19 @@ function drawMarkers(events, x, baseline, hasSlowMotion) {
     const name = MARKER_LABELS[event.what](event);
     html += `<path d="M${coord(p)} ${MARGIN_TOP - 16}V${baseline + 4}" class="mark"/>`;
     if (p > edge) {
-      html += text({ x: p + 5, y: MARGIN_TOP - 6 }, name, `bold ${event.what === 'fault' ? 'signal' : ''}`);
+      html += text(
+        { x: p + 5, y: MARGIN_TOP - 6 },
+        name,
+        `bold ${event.what === 'fault' ? 'signal' : ''}`,
+      );
       edge = p + name.length * 7 + 8;
     }
     if (isDecision(event) && faultTime !== undefined && p > timeEdge) {
-      html += text({ x: p, y: baseline + 18 }, `+${((event.t - faultTime) / 1000).toFixed(3)}`, 'mid');
+      html += text(
+        { x: p, y: baseline + 18 },
+        `+${((event.t - faultTime) / 1000).toFixed(3)}`,
+        'mid',
+      );
       timeEdge = p + 52;
     }
   }
@@ -142,7 +177,10 @@ function drawMarkers(events, x, baseline, hasSlowMotion) {
 function drawRequestRate(samples, x, baseline) {
   const maxRate = Math.max(...samples.map(sample => sample.requests ?? 0));
   if (!(maxRate >= REQUEST_RATE_MIN)) return '';
-  const points = samples.map(sample => `${coord(x(sample.t))} ${coord(baseline - ((baseline - MARGIN_TOP) * 0.9 * (sample.requests ?? 0)) / maxRate)}`);
+  const points = samples.map(
+    sample =>
+      `${coord(x(sample.t))} ${coord(baseline - ((baseline - MARGIN_TOP) * 0.9 * (sample.requests ?? 0)) / maxRate)}`,
+  );
   const [right, top] = points.at(-1).split(' ');
   return `<path d="M${points.join('L')}" class="traffic"/>${text({ x: right - 6, y: top - 6 }, `your requests: ${formatNumber(samples.at(-1).requests)} per second`, 'end halo')}`;
 }
@@ -167,16 +205,26 @@ export function paintStats(state) {
   if (!last) return;
   const lastSecond = state.loadSamples.filter(sample => sample.t > last.t - 1000);
   const sum = name => lastSecond.reduce((total, sample) => total + sample[name], 0);
-  const failedPercent = Math.round((100 * sum('refused')) / Math.max(1, sum('ok') + sum('refused')));
-  const lastReply = last.hear in REPLY_EXPLANATIONS ? `<button popovertarget="heard" data-key="heard" title="What does that mean?">${last.hear}</button>` : last.hear;
+  const failedPercent = Math.round(
+    (100 * sum('refused')) / Math.max(1, sum('ok') + sum('refused')),
+  );
+  const lastReply =
+    last.hear in REPLY_EXPLANATIONS
+      ? `<button popovertarget="heard" data-key="heard" title="What does that mean?">${last.hear}</button>`
+      : last.hear;
   const rows = [
     ['Failed requests', `${failedPercent}%`, failedPercent],
     ['Clients get', lastReply, last.refused],
-    ...(last.requests === undefined ? [] : [['Your requests', `${formatNumber(last.requests)} /s`, 0]]),
-    ...(last.hits === undefined || last.hits === null ? [] : [['Cache hits', `${(last.hits * 100).toFixed(1)}%`, 0]]),
+    ...(last.requests === undefined
+      ? []
+      : [['Your requests', `${formatNumber(last.requests)} /s`, 0]]),
+    ...(last.hits === undefined || last.hits === null
+      ? []
+      : [['Cache hits', `${(last.hits * 100).toFixed(1)}%`, 0]]),
     ...(last.keys === undefined ? [] : [['Keys', formatNumber(last.keys), 0]]),
   ];
-  const row = ([name, value, isBad]) => `<dt>${name}</dt><dd class="${isBad ? 'signal' : ''}">${value}</dd>`;
+  const row = ([name, value, isBad]) =>
+    `<dt>${name}</dt><dd class="${isBad ? 'signal' : ''}">${value}</dd>`;
   setHtml($('numbers'), rows.slice(0, 4).map(row).join(''));
   if (last.hear in REPLY_EXPLANATIONS) setText($('heard'), REPLY_EXPLANATIONS[last.hear]);
 }

@@ -22,10 +22,20 @@ const LESSONS = [
     question: 'A fourth primary joins. How many keys must move?',
     unit: 'of all keys move',
     format: formatPercent,
-    chart: { dotCount: 400, outcomes: ['stay where they are', 'must move'], badFraction: n => n / 100 },
+    chart: {
+      dotCount: 400,
+      outcomes: ['stay where they are', 'must move'],
+      badFraction: n => n / 100,
+    },
     buttons: [
-      ['With hash % N', 'The remainder changes for three out of four keys. Each of them becomes a cache miss and a database read.'],
-      ['With slots', 'Only the keys that the new node takes over must move. The fourth node gets a quarter, so a quarter move.'],
+      [
+        'With hash % N',
+        'The remainder changes for three out of four keys. Each of them becomes a cache miss and a database read.',
+      ],
+      [
+        'With slots',
+        'Only the keys that the new node takes over must move. The fourth node gets a quarter, so a quarter move.',
+      ],
     ],
   },
   {
@@ -35,10 +45,20 @@ const LESSONS = [
     unit: 'of 1,000 requests are sent twice',
     singularUnit: 'of 1,000 requests is sent twice',
     format: formatNumber,
-    chart: { dotCount: 500, outcomes: ['right first time', 'sent twice'], badFraction: n => n / 1000 },
+    chart: {
+      dotCount: 500,
+      outcomes: ['right first time', 'sent twice'],
+      badFraction: n => n / 1000,
+    },
     buttons: [
-      ['Ignore the slot map', 'Two out of three keys live on another node, so the client is redirected with MOVED again and again.'],
-      ['Refresh the slot map', 'The first MOVED reply shows that the map is outdated. After that, the client knows where everything is.'],
+      [
+        'Ignore the slot map',
+        'Two out of three keys live on another node, so the client is redirected with MOVED again and again.',
+      ],
+      [
+        'Refresh the slot map',
+        'The first MOVED reply shows that the map is outdated. After that, the client knows where everything is.',
+      ],
     ],
   },
   {
@@ -48,19 +68,36 @@ const LESSONS = [
     unit: 'acknowledged writes are lost',
     format: formatNumber,
     buttons: [
-      ['Trust the OK', 'The primary replies first and replicates afterward. Here, a client wrote 40 times a second, and the replica was a moment behind.', clusterOptions(KILL_NODE_1)],
-      ['Only trust WAIT 1', 'WAIT 1 returns once a replica has the write, so the writes that it confirmed survive. It costs an extra round trip.', clusterOptions(KILL_NODE_1)],
+      [
+        'Trust the OK',
+        'The primary replies first and replicates afterward. Here, a client wrote 40 times a second, and the replica was a moment behind.',
+        clusterOptions(KILL_NODE_1),
+      ],
+      [
+        'Only trust WAIT 1',
+        'WAIT 1 returns once a replica has the write, so the writes that it confirmed survive. It costs an extra round trip.',
+        clusterOptions(KILL_NODE_1),
+      ],
     ],
   },
   {
     name: 'failover',
     title: 'Crash or silence',
-    question: 'A primary fails, and the node timeout is 5 seconds. How long are its keys unavailable?',
+    question:
+      'A primary fails, and the node timeout is 5 seconds. How long are its keys unavailable?',
     unit: 'until all keys are available again',
     format: formatSeconds,
     buttons: [
-      ['It freezes', 'Its machine still answers, so the node may just be slow, and the others wait for the whole timeout. If the machine were dead or cut off, they would replace the node within two seconds.', clusterOptions([[500, 'pause', 1, {}]], { timeout: 5000 })],
-      ['It crashes', 'Its machine closes its connections and refuses new ones. The process is gone, so there is no need to wait for the timeout. The election is the same.', clusterOptions(KILL_NODE_1, { timeout: 5000 })],
+      [
+        'It freezes',
+        'Its machine still answers, so the node may just be slow, and the others wait for the whole timeout. If the machine were dead or cut off, they would replace the node within two seconds.',
+        clusterOptions([[500, 'pause', 1, {}]], { timeout: 5000 }),
+      ],
+      [
+        'It crashes',
+        'Its machine closes its connections and refuses new ones. The process is gone, so there is no need to wait for the timeout. The election is the same.',
+        clusterOptions(KILL_NODE_1, { timeout: 5000 }),
+      ],
     ],
   },
   {
@@ -70,8 +107,22 @@ const LESSONS = [
     unit: 'acknowledged writes are lost',
     format: formatNumber,
     buttons: [
-      ['Keep writing to it', 'The node takes a while to notice that it is isolated. In the meantime, the majority replaces it, and only one version of the data survives.', clusterOptions([[500, 'isolate', 2, {}], [4500, 'heal', 2, {}]])],
-      ['Only trust WAIT 1', 'Its replica is on the other side of the partition, so WAIT never confirms these writes. The client knows that they are not safe.', clusterOptions([[500, 'isolate', 2, {}], [4500, 'heal', 2, {}]])],
+      [
+        'Keep writing to it',
+        'The node takes a while to notice that it is isolated. In the meantime, the majority replaces it, and only one version of the data survives.',
+        clusterOptions([
+          [500, 'isolate', 2, {}],
+          [4500, 'heal', 2, {}],
+        ]),
+      ],
+      [
+        'Only trust WAIT 1',
+        'Its replica is on the other side of the partition, so WAIT never confirms these writes. The client knows that they are not safe.',
+        clusterOptions([
+          [500, 'isolate', 2, {}],
+          [4500, 'heal', 2, {}],
+        ]),
+      ],
     ],
   },
   {
@@ -83,8 +134,14 @@ const LESSONS = [
     format: formatNumber,
     chart: { draw: drawShard },
     buttons: [
-      ['A non-durable shard', 'The primary replies OK first and replicates later. It acknowledged writes that never reached a replica, and they were lost when it died.'],
-      ['A durable shard', 'The primary only replies OK once two of three nodes have the write. Without its replicas it did not reply, so the client knows which writes to check. Enable this with cluster-durable.'],
+      [
+        'A non-durable shard',
+        'The primary replies OK first and replicates later. It acknowledged writes that never reached a replica, and they were lost when it died.',
+      ],
+      [
+        'A durable shard',
+        'The primary only replies OK once two of three nodes have the write. Without its replicas it did not reply, so the client knows which writes to check. Enable this with cluster-durable.',
+      ],
     ],
   },
   {
@@ -93,7 +150,12 @@ const LESSONS = [
     question: 'The cache is full, and a report reads every key once. Do the popular keys stay?',
     unit: 'of their reads are still answered from the cache',
     format: formatPercent,
-    chart: { dotCount: 400, outcomes: ['in the cache', 'read from the database'], counts: 'stopped', badFraction: n => 1 - n / 100 },
+    chart: {
+      dotCount: 400,
+      outcomes: ['in the cache', 'read from the database'],
+      counts: 'stopped',
+      badFraction: n => 1 - n / 100,
+    },
     buttons: [
       ['allkeys-lru', 'The keys read most recently stay, so the report pushes popular keys out.'],
       ['allkeys-lfu', 'The keys read most often stay. The report read each of its keys only once.'],
@@ -105,9 +167,16 @@ const LESSONS = [
     question: '1,000 keys were written at the same time. When do they expire?',
     unit: 'database reads in the worst second',
     format: formatNumber,
-    chart: { dotCount: 500, outcomes: ['expire in other seconds', 'database reads in one second'], badFraction: n => n / 1000 },
+    chart: {
+      dotCount: 500,
+      outcomes: ['expire in other seconds', 'database reads in one second'],
+      badFraction: n => n / 1000,
+    },
     buttons: [
-      ['All with EX 60', 'They all expire together, which causes 1,000 cache misses in one second.'],
+      [
+        'All with EX 60',
+        'They all expire together, which causes 1,000 cache misses in one second.',
+      ],
       ['EX 60 plus jitter', 'Adding a random 0 to 30 seconds spreads them out.'],
     ],
   },
@@ -117,10 +186,17 @@ const LESSONS = [
     question: 'One key gets 40% of all reads. Does another node help?',
     unit: 'of all reads go to the busiest node',
     format: formatPercent,
-    chart: { dotCount: 400, outcomes: ['all other nodes', 'the busiest node'], badFraction: n => n / 100 },
+    chart: {
+      dotCount: 400,
+      outcomes: ['all other nodes', 'the busiest node'],
+      badFraction: n => n / 100,
+    },
     buttons: [
       ['Add a node', 'Hardly. A key lives in one slot, and a slot lives on one node.'],
-      ['Cache it in the client', 'With client-side caching, each client reads it once. The node notifies the clients when the value changes.'],
+      [
+        'Cache it in the client',
+        'With client-side caching, each client reads it once. The node notifies the clients when the value changes.',
+      ],
     ],
   },
   {
@@ -130,22 +206,40 @@ const LESSONS = [
     unit: 'clients read the database concurrently',
     singularUnit: 'client reads the database',
     format: formatNumber,
-    chart: { dotCount: 432, outcomes: ['wait for the cache', 'read the database'], badFraction: (n, baseline) => n / baseline },
+    chart: {
+      dotCount: 432,
+      outcomes: ['wait for the cache', 'read the database'],
+      badFraction: (n, baseline) => n / baseline,
+    },
     buttons: [
-      ['Every client that misses', 'Each client gets a cache miss and queries the database on its own. The query takes 200 ms, and 2,000 requests arrive every second.'],
+      [
+        'Every client that misses',
+        'Each client gets a cache miss and queries the database on its own. The query takes 200 ms, and 2,000 requests arrive every second.',
+      ],
       ['SET lock NX EX 5', 'One client computes the value. The others wait or use the old one.'],
     ],
   },
   {
     name: 'order',
     title: 'Write order',
-    question: 'Two people change a price at the same time. Which do you update first, the cache or the database?',
+    question:
+      'Two people change a price at the same time. Which do you update first, the cache or the database?',
     unit: 'of 10,000 reads get a wrong price',
     format: formatNumber,
-    chart: { dotCount: 500, outcomes: ['get the right price', 'get a wrong price'], badFraction: n => n / 10000 },
+    chart: {
+      dotCount: 500,
+      outcomes: ['get the right price', 'get a wrong price'],
+      badFraction: n => n / 10000,
+    },
     buttons: [
-      ['Cache, then database', 'Sometimes the two updates interleave, and the cache and the database disagree until the next change.'],
-      ['Database, then DEL', 'The cache is only stale for the few milliseconds before the DEL. After that, the next reader fetches the current price.'],
+      [
+        'Cache, then database',
+        'Sometimes the two updates interleave, and the cache and the database disagree until the next change.',
+      ],
+      [
+        'Database, then DEL',
+        'The cache is only stale for the few milliseconds before the DEL. After that, the next reader fetches the current price.',
+      ],
     ],
   },
 ];
@@ -189,7 +283,11 @@ export class Lessons {
     const lesson = LESSONS[this.lesson];
     const hasChart = Boolean(lesson?.chart) && !$('lessons').hidden;
     document.body.classList.toggle('has-chart', hasChart);
-    if (hasChart) this.chart.open(lesson.buttons.map(([text]) => text), lesson.chart);
+    if (hasChart)
+      this.chart.open(
+        lesson.buttons.map(([text]) => text),
+        lesson.chart,
+      );
   }
 
   open(lesson) {
@@ -249,5 +347,6 @@ export class Lessons {
 
 const renderLessonList = () =>
   `<h2>${LESSONS.length} lessons</h2><p class="soft small">One question, two buttons, one number.</p><ol class="lessons">${LESSONS.map(
-    (lesson, i) => `<li><button data-lesson="${i}" data-key="lesson${i}"><span class="soft">${i + 1}</span><span><b>${lesson.title}</b><span class="soft small">${lesson.question}</span></span></button></li>`,
+    (lesson, i) =>
+      `<li><button data-lesson="${i}" data-key="lesson${i}"><span class="soft">${i + 1}</span><span><b>${lesson.title}</b><span class="soft small">${lesson.question}</span></span></button></li>`,
   ).join('')}</ol>`;

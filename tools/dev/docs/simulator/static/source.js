@@ -16,7 +16,8 @@ export class Source {
     this.onChange = onChange;
     this.worker = new Worker(new URL('./worker.js', import.meta.url), { type: 'module' });
     this.worker.onmessage = ({ data }) => this.receive(data);
-    this.worker.onerror = event => onChange(`The simulator cannot start: ${event.message ?? 'a file is missing'}.`);
+    this.worker.onerror = event =>
+      onChange(`The simulator cannot start: ${event.message ?? 'a file is missing'}.`);
     this.pendingRequests = new Map();
     this.lastRequestId = 0;
     this.log = [];
@@ -34,10 +35,17 @@ export class Source {
     const options = isScene ? recorded : (readOptionsFromUrl() ?? recorded);
     this.downloadBytes = bytes;
     this.options = options;
-    const isSameCluster = ['seed', 'size', 'replicas'].every(name => options[name] === recorded[name]);
+    const isSameCluster = ['seed', 'size', 'replicas'].every(
+      name => options[name] === recorded[name],
+    );
     // Two runs of the same cluster are identical up to the first action.
-    const actionTimes = JSON.stringify(options.actions) === JSON.stringify(recorded.actions) ? [] : [...options.actions, ...recorded.actions].map(([t]) => t);
-    this.simulatedUntil = isSameCluster ? Math.min(...actionTimes, events.at(-1).t) : events.at(-1).t;
+    const actionTimes =
+      JSON.stringify(options.actions) === JSON.stringify(recorded.actions)
+        ? []
+        : [...options.actions, ...recorded.actions].map(([t]) => t);
+    this.simulatedUntil = isSameCluster
+      ? Math.min(...actionTimes, events.at(-1).t)
+      : events.at(-1).t;
     this.log = events.filter(event => event.t < this.simulatedUntil);
     if (isSameCluster) await this.startCluster(options, this.simulatedUntil);
     else await restart(options);
@@ -66,14 +74,18 @@ export class Source {
     }
     this.isBusy = false;
     // The last line of a Python traceback is the error message.
-    if (data.error) this.onChange(`The simulator ${this.isReady ? 'has failed' : 'cannot start'}: ${data.error.trim().split('\n').at(-1)}`);
+    if (data.error)
+      this.onChange(
+        `The simulator ${this.isReady ? 'has failed' : 'cannot start'}: ${data.error.trim().split('\n').at(-1)}`,
+      );
     else if (data.events) {
       if (data.isNew) {
         this.log = [];
         this.isReady = true;
         this.onChange('');
       }
-      if (data.after !== undefined) this.log.length = this.log.findLastIndex(event => event.seq <= data.after) + 1;
+      if (data.after !== undefined)
+        this.log.length = this.log.findLastIndex(event => event.seq <= data.after) + 1;
       this.log.push(...data.events);
       this.simulatedUntil = data.simulatedUntil;
     }
@@ -87,14 +99,18 @@ export class Source {
 
   // Keep the simulator ahead of the displayed time `t`.
   prefetch(t) {
-    if (!this.isBusy && this.log.length && this.simulatedUntil < t + LOOKAHEAD_MS) this.callWorker('run', { until: Math.round(this.simulatedUntil + STEP_MS) });
+    if (!this.isBusy && this.log.length && this.simulatedUntil < t + LOOKAHEAD_MS)
+      this.callWorker('run', { until: Math.round(this.simulatedUntil + STEP_MS) });
   }
 
   async act(verb, n, params, t) {
     const at = Math.ceil(t);
     const { problem } = await this.callWorker('act', { verb, n, params, t: at });
     if (problem) return problem;
-    this.options.actions = [...this.options.actions.filter(action => action[0] <= at), [at, verb, n, params]];
+    this.options.actions = [
+      ...this.options.actions.filter(action => action[0] <= at),
+      [at, verb, n, params],
+    ];
     return '';
   }
 
@@ -115,12 +131,16 @@ export class Source {
   // Return a URL that reproduces this run exactly.
   shareUrl() {
     const { seed, size, replicas, actions } = this.options;
-    const encodedActions = actions.map(([t, verb, n, params]) => `${verb}.${n}${params.to ? `.${params.to}.${params.count}` : ''}@${t}`);
+    const encodedActions = actions.map(
+      ([t, verb, n, params]) =>
+        `${verb}.${n}${params.to ? `.${params.to}.${params.count}` : ''}@${t}`,
+    );
     return `${location.origin}${location.pathname}#seed=${seed}&nodes=${size}&replicas=${replicas}${encodedActions.length ? `&do=${encodedActions.join(',')}` : ''}`;
   }
 }
 
-const parseBoundedInt = (value, min, max, fallback) => (Number.isInteger(+value) && value !== null ? Math.min(max, Math.max(min, +value)) : fallback);
+const parseBoundedInt = (value, min, max, fallback) =>
+  Number.isInteger(+value) && value !== null ? Math.min(max, Math.max(min, +value)) : fallback;
 
 // Parse the run encoded in the URL, if any.
 function readOptionsFromUrl() {
@@ -133,5 +153,10 @@ function readOptionsFromUrl() {
     .map(text => /^([a-z]+)\.(\d{1,2})(?:\.(\d{1,2})\.(\d{1,5}))?@(\d{1,8})$/.exec(text))
     .filter(match => match && URL_ACTIONS.has(match[1]))
     .map(([, verb, n, to, count, t]) => [+t, verb, +n, to ? { to: +to, count: +count } : {}]);
-  return { seed: parseBoundedInt(params.get('seed'), 0, 999999, 7), size, replicas: Math.min(replicas, Math.floor(size / 3) - 1), actions };
+  return {
+    seed: parseBoundedInt(params.get('seed'), 0, 999999, 7),
+    size,
+    replicas: Math.min(replicas, Math.floor(size / 3) - 1),
+    actions,
+  };
 }

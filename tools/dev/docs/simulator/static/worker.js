@@ -29,7 +29,9 @@ async function load() {
   python.unpackArchive(await archive.arrayBuffer(), 'zip', { extractDir: '/clustrio' });
   python.runPython('import sys; sys.path.insert(0, "/clustrio")');
   ({ Replay } = python.pyimport('clustrio.tools.dev.docs.simulator.session'));
-  ({ measure, story_of: scenarioOf } = python.pyimport('clustrio.tools.dev.docs.simulator.lessons'));
+  ({ measure, story_of: scenarioOf } = python.pyimport(
+    'clustrio.tools.dev.docs.simulator.lessons',
+  ));
 }
 
 const ready = load();
@@ -41,8 +43,14 @@ const METHODS = {
     return { events: JSON.parse(session.run(until)), simulatedUntil: until, isNew: true };
   },
   run: ({ until }) => ({ events: JSON.parse(session.run(until)), simulatedUntil: until }),
-  measure: ({ lesson, button }) => ({ number: measure(lesson, button), scenario: JSON.parse(scenarioOf(lesson, button)) }),
-  act: ({ t, verb, n, params }) => ({ ...JSON.parse(session.act(t, verb, n, JSON.stringify(params))), simulatedUntil: t }),
+  measure: ({ lesson, button }) => ({
+    number: measure(lesson, button),
+    scenario: JSON.parse(scenarioOf(lesson, button)),
+  }),
+  act: ({ t, verb, n, params }) => ({
+    ...JSON.parse(session.act(t, verb, n, JSON.stringify(params))),
+    simulatedUntil: t,
+  }),
 };
 
 onmessage = async ({ data }) => {
