@@ -67,23 +67,26 @@ function renderPanel() {
       ),
     ];
   }
-  if (estimate?.is_growing)
+  if (estimate?.is_growing) {
     return [
       'Estimating the gain …',
       h('p', `${formatCount(estimate.read_keys, 'value')} read so far.`),
     ];
-  if (estimate?.error)
+  }
+  if (estimate?.error) {
     return [
       'No estimate is available.',
       h('p', formatError(estimate), ' ', button('Try again', runEstimate)),
     ];
-  if (estimate)
+  }
+  if (estimate) {
     return [
       estimate.ratio < USEFUL_RATIO
         ? 'Compression would barely help.'
         : `Compression would fit ${formatCapacityGain(estimate.ratio)}.`,
       renderEstimate(Boolean(actual)),
     ];
+  }
   return [
     actual?.is_enabled ? 'Nothing is compressed yet.' : 'Would compression help?',
     h(

@@ -8,28 +8,29 @@ import { formatError, formatSize } from './format.js';
 const SUGGESTIONS_MAX = 6;
 const REPLIES_MAX = 50;
 
-const input = $('command'),
-  history = [];
-let commands = null,
-  suggestions = [],
-  selectedIndex = 0,
-  historyOffset = 0;
+const input = $('command');
+const history = [];
+let commands = null;
+let suggestions = [];
+let selectedIndex = 0;
+let historyOffset = 0;
 
 function suggestionsFor(line) {
-  const upper = line.toUpperCase(),
-    cells = ({ name: title, usage, summary }) => [
-      h('span.name.cut', h('b', title), h('span.soft', usage.slice(title.length))),
-      h('span.soft.cut', summary),
-    ];
+  const upper = line.toUpperCase();
+  const cells = ({ name: title, usage, summary }) => [
+    h('span.name.cut', h('b', title), h('span.soft', usage.slice(title.length))),
+    h('span.soft.cut', summary),
+  ];
   const command = commands.find(each => upper.startsWith(`${each.name} `));
-  if (!command)
+  if (!command) {
     return commands
       .filter(each => line && each.name.startsWith(upper))
       .map(each => ({ text: `${each.name} `, cells: cells(each) }));
-  const prefix = line.slice(command.name.length + 1),
-    listedKeys = [...document.querySelectorAll('#keys a')].map(a => ({
-      key: new URLSearchParams(a.hash.slice(1)).get('key'),
-    }));
+  }
+  const prefix = line.slice(command.name.length + 1);
+  const listedKeys = [...document.querySelectorAll('#keys a')].map(a => ({
+    key: new URLSearchParams(a.hash.slice(1)).get('key'),
+  }));
   const loadedKeys = new Map(
     [...listedKeys, ...(latest.activity?.hot.keys ?? []), ...(latest.memory?.largest ?? [])].map(
       each => [each.key, each],
@@ -74,9 +75,11 @@ function showSuggestions() {
   );
   $('offers').hidden = !suggestions.length;
   input.ariaExpanded = String(suggestions.length > 0);
-  suggestions.length
-    ? input.setAttribute('aria-activedescendant', `offer${selectedIndex}`)
-    : input.removeAttribute('aria-activedescendant');
+  if (suggestions.length) {
+    input.setAttribute('aria-activedescendant', `offer${selectedIndex}`);
+  } else {
+    input.removeAttribute('aria-activedescendant');
+  }
 }
 
 function acceptSuggestion(i) {
@@ -103,10 +106,11 @@ input.onkeydown = event => {
     !event.shiftKey &&
     suggestions.length &&
     suggestions[selectedIndex].text !== input.value
-  )
+  ) {
     acceptSuggestion(selectedIndex);
-  else if (!step) return;
-  else if (historyOffset || !input.value) {
+  } else if (!step) {
+    return;
+  } else if (historyOffset || !input.value) {
     historyOffset = Math.max(0, Math.min(history.length, historyOffset - step));
     input.value = history[history.length - historyOffset] ?? '';
   } else {
@@ -118,9 +122,9 @@ input.onkeydown = event => {
 
 $('console').onsubmit = async event => {
   event.preventDefault();
-  const line = input.value.trim(),
-    row = h('p', h('b', `› ${line}\n`)),
-    replies = $('replies');
+  const line = input.value.trim();
+  const row = h('p', h('b', `› ${line}\n`));
+  const replies = $('replies');
   if (!line) return;
   history.push(line);
   input.value = '';
@@ -129,13 +133,16 @@ $('console').onsubmit = async event => {
   replies.append(row);
   if (replies.children.length > REPLIES_MAX) replies.firstChild.remove();
   const response = await callApi('console', { line });
-  if (response.is_locked)
+  if (response.is_locked) {
     row.append(
       h('span.signal', `Not sent: ${response.error}. `),
       button('Unlock', () => unlock(() => ((input.value = line), input.focus()))),
     );
-  else if (response.error) row.append(h('span.signal', formatError(response)));
-  else row.append(response.reply, h('span.soft', response.node && `  (node ${response.node})`));
+  } else if (response.error) {
+    row.append(h('span.signal', formatError(response)));
+  } else {
+    row.append(response.reply, h('span.soft', response.node && `  (node ${response.node})`));
+  }
   replies.scrollTop = replies.scrollHeight;
   if (response.may_have_written) notifyChanged();
 };

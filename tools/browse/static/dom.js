@@ -33,9 +33,13 @@ export function populateElement(element, classes, children) {
   element.classList.add(...classes.filter(Boolean));
   if (children[0]?.constructor === Object) {
     for (const [name, value] of Object.entries(children.shift())) {
-      if (name === 'style') for (const each in value) element.style.setProperty(each, value[each]);
-      else if (name.startsWith('on')) element[name] = value;
-      else if (value != null) element.setAttribute(name, value);
+      if (name === 'style') {
+        for (const each in value) element.style.setProperty(each, value[each]);
+      } else if (name.startsWith('on')) {
+        element[name] = value;
+      } else if (value != null) {
+        element.setAttribute(name, value);
+      }
     }
   }
   element.replaceChildren(...flattenChildren(children));
@@ -43,18 +47,21 @@ export function populateElement(element, classes, children) {
 }
 
 // Create an element with classes, optional attributes and children: h('a.link', { href }, 'text').
-export const h = (selector, ...children) =>
-  populateElement(
+export function h(selector, ...children) {
+  return populateElement(
     document.createElement(selector.split('.')[0]),
     selector.split('.').slice(1),
     children,
   );
-export const svg = (tag, ...children) =>
-  populateElement(document.createElementNS('http://www.w3.org/2000/svg', tag), [], children);
+}
+
+export function svg(tag, ...children) {
+  return populateElement(document.createElementNS('http://www.w3.org/2000/svg', tag), [], children);
+}
 
 // Render a key or pattern, highlighting its escaped bytes.
-export const renderKeyName = (key, maxLength = 200) =>
-  h(
+export function renderKeyName(key, maxLength = 200) {
+  return h(
     'span.name',
     key === ''
       ? h('span.byte', '(empty)')
@@ -62,19 +69,29 @@ export const renderKeyName = (key, maxLength = 200) =>
           .split(/((?:\\x[0-9a-f]{2})+)/)
           .map((part, i) => (i % 2 ? h('span.byte', part) : part)),
   );
-export const truncate = (text, maxLength) =>
-  text.length > maxLength ? `${text.slice(0, maxLength)}…` : text;
+}
+
+export function truncate(text, maxLength) {
+  return text.length > maxLength ? `${text.slice(0, maxLength)}…` : text;
+}
+
 export const screenHref = (kind, text) => `#${new URLSearchParams({ [kind]: text })}`;
-export const screenLink = (kind, text, ...children) =>
-  h(
+
+export function screenLink(kind, text, ...children) {
+  return h(
     'a.link',
     { href: screenHref(kind, text) },
     children.length ? children : renderKeyName(text, 60),
   );
-export const button = (text, onclick, className = 'link') =>
-  h(`button.${className}`, { type: 'button', onclick }, text);
-export const percentBar = (share, className = '') =>
-  h('span.bar', h(`i.${className}`, { style: { width: `${share * 100}%` } }));
+}
+
+export function button(text, onclick, className = 'link') {
+  return h(`button.${className}`, { type: 'button', onclick }, text);
+}
+
+export function percentBar(share, className = '') {
+  return h('span.bar', h(`i.${className}`, { style: { width: `${share * 100}%` } }));
+}
 
 export function showHeadline(headline, advice) {
   updateChildren($('headline'), headline);

@@ -17,14 +17,16 @@ import { formatCount, formatError, formatNumber, roundEstimate } from './format.
 let isUnlocked = false;
 
 // `isLarge` means that the change may have made the memory map obsolete.
-export const notifyChanged = (isLarge = false) =>
-  dispatchEvent(new CustomEvent('changed', { detail: isLarge }));
+export function notifyChanged(isLarge = false) {
+  return dispatchEvent(new CustomEvent('changed', { detail: isLarge }));
+}
 
 // Quote an argument using the console's syntax.
-export const quoteArg = arg =>
-  /^[^\s"'\\]+$/.test(arg)
+export function quoteArg(arg) {
+  return /^[^\s"'\\]+$/.test(arg)
     ? arg
     : `"${arg.replace(/\\(?!x[0-9a-f]{2})|"/g, '\\$&').replaceAll('\n', '\\n')}"`;
+}
 
 export function showLock({ unlocked_s }) {
   isUnlocked = unlocked_s > 0;
@@ -43,8 +45,8 @@ export function showLock({ unlocked_s }) {
 
 // The dialog stays open if `send` returns an error, so that the user's input isn't lost.
 function showConfirmDialog(title, body, submitLabel, send, onSuccess) {
-  const errorLine = h('p.signal', { role: 'alert' }),
-    submitButton = h('button.go', submitLabel);
+  const errorLine = h('p.signal', { role: 'alert' });
+  const submitButton = h('button.go', submitLabel);
   async function onsubmit(event) {
     event.preventDefault();
     if (submitButton.ariaDisabled) return;
@@ -76,8 +78,9 @@ function showConfirmDialog(title, body, submitLabel, send, onSuccess) {
 
 export function unlock(onSuccess) {
   const { server = 'this server', requests_per_second: rate, may_unlock } = latest.activity ?? {};
-  if (may_unlock === false)
+  if (may_unlock === false) {
     return showToast('This page was started with --read-only, and cannot be unlocked.');
+  }
   const warning = `${rate ? `It is serving about ${formatNumber(roundEstimate(rate))} requests per second. ` : ''}Changes cannot be undone. The page locks itself again after 15 minutes.`;
   showConfirmDialog(
     `Allow changes to ${server}?`,
@@ -94,15 +97,19 @@ export function unlock(onSuccess) {
 export async function toggleLock() {
   if (!isUnlocked) return unlock();
   const response = await callApi('lock', { unlock: false });
-  response.error ? showToast(formatError(response)) : showLock(response);
+  if (response.error) {
+    showToast(formatError(response));
+  } else {
+    showLock(response);
+  }
 }
 
 // `writeCommand` builds the command from the entered text. The command is only sent if the reply to
 // `readCommand` still matches `version`.
 export function openEditDialog(edit) {
   if (!isUnlocked) return unlock(() => openEditDialog(edit));
-  const { title, text, isSingleLine, writeCommand, readCommand = [], version = '' } = edit,
-    preview = h('code');
+  const { title, text, isSingleLine, writeCommand, readCommand = [], version = '' } = edit;
+  const preview = h('code');
   const command = () => writeCommand(field?.value);
   const oninput = () => setChildren(preview, truncate(command().map(quoteArg).join(' '), 300));
   const field =
@@ -164,9 +171,9 @@ function renderDeletionPreview({ keys, groups, other_keys, is_complete, notes })
 // one request per step, so closing the dialog stops them.
 export async function deleteMatching(pattern) {
   if (!isUnlocked) return unlock(() => deleteMatching(pattern));
-  const body = h('div.preview'),
-    status = h('p.soft', { role: 'status' }, 'Looking for matching keys …'),
-    isOpen = () => $('ask').open && body.isConnected;
+  const body = h('div.preview');
+  const status = h('p.soft', { role: 'status' }, 'Looking for matching keys …');
+  const isOpen = () => $('ask').open && body.isConnected;
   let preview;
   async function send() {
     for (;;) {

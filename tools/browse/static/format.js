@@ -15,28 +15,35 @@ const TIME_UNITS = [
 export const formatNumber = n => n.toLocaleString('en');
 export const roundEstimate = n => +n.toPrecision(2);
 export const roundForDisplay = n => (n < 10 ? +n.toFixed(1) : Math.round(n));
-export const formatPercent = share =>
-  `${share > 0 && share < 0.005 ? '<1' : Math.round(share * 100)}%`;
-export const formatCount = (n, noun) =>
-  n === 1
+
+export function formatPercent(share) {
+  return `${share > 0 && share < 0.005 ? '<1' : Math.round(share * 100)}%`;
+}
+
+export function formatCount(n, noun) {
+  return n === 1
     ? `one ${noun}`
     : `${n >= 1e6 ? `${roundForDisplay(n / 1e6)} million` : formatNumber(n)} ${noun.replace(/ry$/, 'rie')}s`;
+}
+
 export const capitalize = text => text[0].toUpperCase() + text.slice(1);
-export const formatError = response =>
-  `${capitalize(response.error.replace(/\.$/, ''))}: ${response.next}.`;
+
+export function formatError(response) {
+  return `${capitalize(response.error.replace(/\.$/, ''))}: ${response.next}.`;
+}
 
 export function formatSize(bytes) {
   if (bytes == null) return 'unknown';
-  const n = roundEstimate(bytes),
-    [unit, unitName] = SIZE_UNITS.find(([each]) => n >= each) ?? [];
+  const n = roundEstimate(bytes);
+  const [unit, unitName] = SIZE_UNITS.find(([each]) => n >= each) ?? [];
   return unit
     ? `${(n / unit).toFixed(n < 10 * unit ? 1 : 0)}\u00a0${unitName}`
     : `${Math.round(bytes)}\u00a0bytes`;
 }
 
 export function formatDuration(ms) {
-  const seconds = ms / 1000,
-    [unit, unitName] = TIME_UNITS.find(([each]) => seconds >= 2 * each) ?? [1, 'second'];
+  const seconds = ms / 1000;
+  const [unit, unitName] = TIME_UNITS.find(([each]) => seconds >= 2 * each) ?? [1, 'second'];
   return formatCount(Math.round(seconds / unit), unitName)
     .replace('60 minutes', 'an hour')
     .replace('24 hours', 'a day')
@@ -44,13 +51,14 @@ export function formatDuration(ms) {
 }
 
 // Format a Unix time in milliseconds as UTC, or return null if it is out of range.
-export const formatTimestamp = ms =>
-  Number(ms) < 253_402_300_800_000
+export function formatTimestamp(ms) {
+  return Number(ms) < 253_402_300_800_000
     ? `${new Date(Number(ms))
         .toISOString()
         .replace('T', ' ')
         .replace(/(\.000)?Z/, '')} UTC`
     : null;
+}
 
 // Labels for the access statistic that each kind of eviction policy provides.
 export const USAGE_LABELS = {

@@ -102,14 +102,16 @@ function renderSlotRing(slot) {
 
 function headlineOf({ cache, type, length, format, decoded }) {
   if (cache && cache.kind !== 'value') return CACHE_STATE_LABELS[cache.kind];
-  if (cache)
+  if (cache) {
     return cache.fresh_ms == null
       ? 'is cached with no TTL'
       : cache.fresh_ms > 0
         ? `is fresh for another ${formatDuration(cache.fresh_ms).replace(/^(an?|one) /, '')}`
         : `has been stale for ${formatDuration(-cache.fresh_ms)}`;
-  if (format === 'HyperLogLog')
+  }
+  if (format === 'HyperLogLog') {
     return `is a HyperLogLog of about ${formatCount(Number(decoded.estimated_count), 'distinct element')}`;
+  }
   if (format === 'pickle') return 'is a string that holds a pickle';
   if (format) return type === 'string' ? 'is a string that holds JSON' : 'is a JSON document';
   if (length == null) return `has type ${type}`;
@@ -117,18 +119,19 @@ function headlineOf({ cache, type, length, format, decoded }) {
 }
 
 function adviceOf({ key, node, use, usage }) {
-  const slow = latest.activity?.slow.commands.find(each => each.key === key),
-    hot = latest.activity?.hot.keys.find(each => each.key === key);
-  if (slow)
+  const slow = latest.activity?.slow.commands.find(each => each.key === key);
+  const hot = latest.activity?.hot.keys.find(each => each.key === key);
+  if (slow) {
     return `${slow.command} on this key blocked ${nodeName(slow.node)} for ${formatNumber(Math.round(slow.ms))} ms.`;
+  }
   if (hot) return `It gets about ${formatPercent(hot.share)} of ${nodeName(node)}'s requests.`;
   return use != null && USAGE_LABELS[usage].describeKey(use);
 }
 
 function renderMetadata(keyInfo) {
   const item = (label, value, className = '') =>
-      h('div', h('dt', label), h(`dd.${className}`, value)),
-    { cache, expires_in_ms, slot } = keyInfo;
+    h('div', h('dt', label), h(`dd.${className}`, value));
+  const { cache, expires_in_ms, slot } = keyInfo;
   return h(
     'dl.facts',
     item('Type', cache ? 'clustrio.Cache' : (TYPES[keyInfo.type]?.label ?? keyInfo.type)),
@@ -149,8 +152,8 @@ function renderMetadata(keyInfo) {
 
 function renderFreshnessBar({ cache, expires_in_ms }) {
   const span = (className, ms, ...text) =>
-      ms > 0 && h(`p.${className}`, { style: { flex: `${ms} 1 0` } }, h('i'), text),
-    stale_ms = Math.min(cache.stale_ms, expires_in_ms);
+    ms > 0 && h(`p.${className}`, { style: { flex: `${ms} 1 0` } }, h('i'), text);
+  const stale_ms = Math.min(cache.stale_ms, expires_in_ms);
   return h(
     'div.life',
     span(
@@ -170,9 +173,9 @@ function renderFreshnessBar({ cache, expires_in_ms }) {
 }
 
 function renderToolbar(keyInfo, tabs, currentTab, draw) {
-  const { key, cache, version } = keyInfo,
-    isJson = keyInfo.type === 'ReJSON-RL',
-    isDecoded = 'decoded' in keyInfo;
+  const { key, cache, version } = keyInfo;
+  const isJson = keyInfo.type === 'ReJSON-RL';
+  const isDecoded = 'decoded' in keyInfo;
   const tab = text =>
     h('button', { 'aria-pressed': text === currentTab, onclick: () => draw(text) }, text);
   const action = (text, edit) => button(text, () => openEditDialog(edit), 'line');
@@ -212,9 +215,8 @@ function renderToolbar(keyInfo, tabs, currentTab, draw) {
 }
 
 // Truncated rows have no version and get no actions, since they can't be addressed or written back.
-const rowActions =
-  ({ key, type }) =>
-  ({ cells, version }) => {
+function rowActions({ key, type }) {
+  return ({ cells, version }) => {
     const { writeCommand, readCommand, removeCommand } = ROW_COMMANDS[type](key, cells);
     return (
       version && [
@@ -247,13 +249,15 @@ const rowActions =
       ]
     );
   };
+}
 
 // Return the keys to list next to this one: the search results that led here, or else the keys with
 // the same pattern.
 async function relatedKeys(key) {
   const { memory } = latest;
-  if (searchContaining(key))
+  if (searchContaining(key)) {
     return { title: 'Found', keys: searchResults(), pattern: searchContaining(key).pattern };
+  }
   if (memory?.keys <= FEW_KEYS_MAX) return { title: 'All keys', keys: memory.largest };
   const { pattern, keys = [] } = await callApi('related', { key });
   return {
@@ -277,12 +281,12 @@ export async function showKey(key, isCurrent, cursors = ['']) {
     const slotNote =
       keyInfo.slot != null &&
       `It would be in slot ${formatNumber(keyInfo.slot)}, on node ${keyInfo.node}. `;
-    if (keyInfo.error)
+    if (keyInfo.error) {
       showHeadline(
         [renderKeyName(key, 60), ' cannot be read.'],
         [breadcrumbs(), h('span.signal', formatError(keyInfo))],
       );
-    else
+    } else {
       showHeadline(
         ['There is no key ', renderKeyName(key, 60), '.'],
         [
@@ -291,6 +295,7 @@ export async function showKey(key, isCurrent, cursors = ['']) {
           screenLink('search', `*${key}*`, 'Search for keys that contain this name'),
         ],
       );
+    }
     setChildren($('detail'));
     return !keyInfo.error;
   }
@@ -302,8 +307,8 @@ export async function showKey(key, isCurrent, cursors = ['']) {
     button(text, () => showKey(key, isCurrent, pageCursors)),
     ' ',
   ];
-  const views = viewsOf(keyInfo, ROW_COMMANDS[keyInfo.type] && rowActions(keyInfo)),
-    tabs = Object.keys(views);
+  const views = viewsOf(keyInfo, ROW_COMMANDS[keyInfo.type] && rowActions(keyInfo));
+  const tabs = Object.keys(views);
   const draw = tab =>
     setChildren(
       $('detail'),

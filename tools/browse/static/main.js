@@ -36,24 +36,25 @@ const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
 const urlParams = () => new URLSearchParams(location.hash.slice(1));
 
 async function whenVisible() {
-  while (document.hidden)
+  while (document.hidden) {
     await new Promise(resolve =>
       document.addEventListener('visibilitychange', resolve, { once: true }),
     );
+  }
 }
 
 // --- screens -------------------------------------------------------------------------------------
 
-let latestScreenId = 0,
-  hasFailed = false;
+let latestScreenId = 0;
+let hasFailed = false;
 
 async function showScreen() {
-  const screenId = ++latestScreenId,
-    isCurrent = () => screenId === latestScreenId,
-    { memory } = latest;
+  const screenId = ++latestScreenId;
+  const isCurrent = () => screenId === latestScreenId;
+  const { memory } = latest;
   const [key, pattern, query] = ['key', 'pattern', 'search'].map(each => urlParams().get(each));
-  const isHome = (key ?? pattern ?? query) === null,
-    hasFewKeys = memory?.patterns.length > 0 && memory.keys <= FEW_KEYS_MAX;
+  const isHome = (key ?? pattern ?? query) === null;
+  const hasFewKeys = memory?.patterns.length > 0 && memory.keys <= FEW_KEYS_MAX;
   $('inside').hidden = isHome && !hasFewKeys;
   document.body.classList.toggle('inside', !$('inside').hidden);
   highlightTile(pattern);
@@ -83,24 +84,26 @@ function showNotes(error) {
 
 // --- sampling ------------------------------------------------------------------------------------
 
-let latestSamplingId = 0,
-  isSampling = false,
-  sampledPrimaries = '';
-const reachablePrimaries = () =>
-  primaries()
+let latestSamplingId = 0;
+let isSampling = false;
+let sampledPrimaries = '';
+
+function reachablePrimaries() {
+  return primaries()
     .filter(node => node.answers)
     .map(node => node.number)
     .join();
+}
 
 async function sampleMemory(options) {
-  const samplingId = ++latestSamplingId,
-    keysAtStart = latest.activity?.keys;
+  const samplingId = ++latestSamplingId;
+  const keysAtStart = latest.activity?.keys;
   isSampling = true;
   for (let request = options; samplingId === latestSamplingId; request = {}) {
     await whenVisible();
-    const isFirst = !latest.memory,
-      nodes = reachablePrimaries(),
-      memory = await callApi('memory', request);
+    const isFirst = !latest.memory;
+    const nodes = reachablePrimaries();
+    const memory = await callApi('memory', request);
     if (samplingId !== latestSamplingId) return;
     if (memory.error) break;
     latest.memory = { ...memory, receivedAt: Date.now(), keysAtStart };
@@ -113,8 +116,9 @@ async function sampleMemory(options) {
       !location.hash ||
       (isFirst && !urlParams().has('search')) ||
       (urlParams().has('pattern') && !memory.is_growing)
-    )
+    ) {
       showScreen();
+    }
     if (!memory.is_growing) break;
   }
   isSampling = false;
@@ -127,23 +131,25 @@ function resampleIfNeeded() {
     !memory ||
     sampledPrimaries !== reachablePrimaries() ||
     memory.notes.some(note => note.startsWith('Node'))
-  )
+  ) {
     return sampleMemory({ again: !memory });
+  }
   const difference = Math.abs((activity.keys ?? 0) - (memory.keysAtStart ?? 0));
   const isOld = Date.now() - memory.receivedAt > RESAMPLE_INTERVAL_MIN_MS;
   if (
     memory.keys <= FEW_KEYS_MAX
       ? difference > 0
       : difference > RESAMPLE_THRESHOLD * memory.keys && (isOld || !memory.is_estimate)
-  )
+  ) {
     sampleMemory({ again: true });
+  }
 }
 
 // --- polling -------------------------------------------------------------------------------------
 
 function showServerInfo() {
-  const { server, is_cluster, requests_per_second: rate, database, databases } = latest.activity,
-    count = primaries().length;
+  const { server, is_cluster, requests_per_second: rate, database, databases } = latest.activity;
+  const count = primaries().length;
   updateChildren(
     $('source'),
     [
@@ -200,22 +206,36 @@ onhashchange = async () => {
 
 addEventListener('changed', ({ detail: isLarge }) => {
   showScreen();
-  if (isLarge || latest.memory?.keys <= FEW_KEYS_MAX)
+  if (isLarge || latest.memory?.keys <= FEW_KEYS_MAX) {
     sampleMemory({ again: true }).then(showScreen);
+  }
 });
 
 onkeydown = event => {
   if ($('ask').open) return;
   const isTyping = event.target.matches('input, textarea, select');
-  if (event.key === '/' && !isTyping) (event.preventDefault(), $('find').focus());
-  if (event.key === 'Escape') isTyping ? event.target.blur() : (location.hash = '');
+  if (event.key === '/' && !isTyping) {
+    event.preventDefault();
+    $('find').focus();
+  }
+  if (event.key === 'Escape') {
+    if (isTyping) {
+      event.target.blur();
+    } else {
+      location.hash = '';
+    }
+  }
 };
 
 $('search').onsubmit = event => {
   event.preventDefault();
-  const text = $('find').value,
-    targetHash = text && screenHref(text.includes('*') ? 'search' : 'key', text);
-  targetHash === location.hash ? showScreen() : (location.hash = targetHash);
+  const text = $('find').value;
+  const targetHash = text && screenHref(text.includes('*') ? 'search' : 'key', text);
+  if (targetHash === location.hash) {
+    showScreen();
+  } else {
+    location.hash = targetHash;
+  }
 };
 
 $('database').onchange = async () => {
@@ -227,10 +247,10 @@ $('database').onchange = async () => {
 };
 
 $('theme').onclick = () => {
-  const { dataset } = document.documentElement,
-    isDark = dataset.theme
-      ? dataset.theme === 'dark'
-      : matchMedia('(prefers-color-scheme: dark)').matches;
+  const { dataset } = document.documentElement;
+  const isDark = dataset.theme
+    ? dataset.theme === 'dark'
+    : matchMedia('(prefers-color-scheme: dark)').matches;
   dataset.theme = isDark ? 'light' : 'dark';
 };
 

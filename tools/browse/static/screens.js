@@ -33,15 +33,17 @@ export const FEW_KEYS_MAX = 200;
 // Roughly how many characters of a key fit in the list.
 const VISIBLE_KEY_CHARS = 24;
 
-export const breadcrumbs = pattern => [
-  h('a.link', { href: '#' }, 'All keys'),
-  pattern != null && [' › ', screenLink('pattern', pattern)],
-  '\u2002·\u2002',
-];
+export function breadcrumbs(pattern) {
+  return [
+    h('a.link', { href: '#' }, 'All keys'),
+    pattern != null && [' › ', screenLink('pattern', pattern)],
+    '\u2002·\u2002',
+  ];
+}
 
 export function showOverview() {
-  const { patterns, usage, bytes, keys, is_estimate } = latest.memory,
-    misses = latest.activity?.misses;
+  const { patterns, usage, bytes, keys, is_estimate } = latest.memory;
+  const misses = latest.activity?.misses;
   if (!patterns.length) {
     if (keys || latest.memory.notes.length) return showHeadline('No keys can be displayed.');
     const [host, port] = (latest.activity?.server ?? 'localhost:6379').split(/:(?=\d+$)/);
@@ -53,9 +55,9 @@ export function showOverview() {
   const wasted = patterns
     .filter(group => isWasted(group) && group.unused_bytes > 0.1 * bytes)
     .sort((a, b) => b.unused_bytes - a.unused_bytes)[0];
-  const group = wasted ?? patterns[0],
-    unused = group.unused_bytes / group.bytes,
-    isSingleKey = group.keys === 1;
+  const group = wasted ?? patterns[0];
+  const unused = group.unused_bytes / group.bytes;
+  const isSingleKey = group.keys === 1;
   showHeadline(
     [
       renderKeyName(groupTitle(group), 60),
@@ -142,25 +144,29 @@ function commonPrefix(keys) {
         ({ key }) =>
           key.length > prefix.length + unit.length && key.startsWith(unit, prefix.length),
       )
-    )
+    ) {
       break;
+    }
     prefix += unit;
   }
   return prefix.length > VISIBLE_KEY_CHARS / 3 ? prefix : '';
 }
 
-const deleteButton = pattern =>
-  /[^*]/.test(pattern) &&
-  h(
-    'div.tools',
-    h('span'),
-    button('Delete matching keys', () => deleteMatching(pattern), 'line'),
+function deleteButton(pattern) {
+  return (
+    /[^*]/.test(pattern) &&
+    h(
+      'div.tools',
+      h('span'),
+      button('Delete matching keys', () => deleteMatching(pattern), 'line'),
+    )
   );
+}
 
 export function showKeyList(title, keys, currentKey, findMore) {
-  const list = $('keys'),
-    scrollTop = list.dataset.title === title ? list.scrollTop : 0,
-    prefix = commonPrefix(keys);
+  const list = $('keys');
+  const scrollTop = list.dataset.title === title ? list.scrollTop : 0;
+  const prefix = commonPrefix(keys);
   list.hidden = !keys.length;
   list.dataset.title = title;
   setChildren(
@@ -211,8 +217,8 @@ export function showAllKeys(isCurrent) {
   return previewLargestKey(largest, isCurrent);
 }
 
-const barChart = (title, labels, shares, classNames = []) =>
-  h(
+function barChart(title, labels, shares, classNames = []) {
+  return h(
     'section',
     h('h2', title),
     labels.map((label, i) =>
@@ -224,15 +230,16 @@ const barChart = (title, labels, shares, classNames = []) =>
       ),
     ),
   );
+}
 
 export async function showPattern(group, isCurrent, searchFor) {
-  const details = await callApi('pattern', { pattern: group.pattern }),
-    usage = USAGE_LABELS[latest.memory.usage];
+  const details = await callApi('pattern', { pattern: group.pattern });
+  const usage = USAGE_LABELS[latest.memory.usage];
   if (!isCurrent()) return;
   if (details.error) return showHeadline(formatError(details));
-  const about = latest.memory.is_estimate ? 'about ' : '',
-    stripes = `unread.${isWasted(group) ? 'bad' : ''}`,
-    unusedIndex = latest.memory.usage === 'idle_s' ? 3 : 0;
+  const about = latest.memory.is_estimate ? 'about ' : '';
+  const stripes = `unread.${isWasted(group) ? 'bad' : ''}`;
+  const unusedIndex = latest.memory.usage === 'idle_s' ? 3 : 0;
   showHeadline(
     [
       renderKeyName(group.pattern, 60),
@@ -307,8 +314,8 @@ export async function showSearch(pattern, isCurrent, isContinuation = false) {
       keys: new Map(latest.memory?.is_estimate ? sampled.keys?.map(each => [each.key, each]) : []),
     };
   }
-  const search = lastSearch,
-    page = await callApi('search', { pattern, cursors: search.cursors });
+  const search = lastSearch;
+  const page = await callApi('search', { pattern, cursors: search.cursors });
   if (!isCurrent()) return;
   if (page.error) return showHeadline(formatError(page), breadcrumbs());
   for (const each of page.keys) search.keys.set(each.key, each);
@@ -316,9 +323,9 @@ export async function showSearch(pattern, isCurrent, isContinuation = false) {
     cursors: page.cursors,
     scannedCount: search.scannedCount + page.looked_at,
   });
-  const keys = searchResults(),
-    findMore = page.cursors && (() => showSearch(pattern, isCurrent, true)),
-    suffix = findMore ? ' so far' : '';
+  const keys = searchResults();
+  const findMore = page.cursors && (() => showSearch(pattern, isCurrent, true));
+  const suffix = findMore ? ' so far' : '';
   updateChildren(
     $('headline'),
     renderKeyName(pattern, 60),

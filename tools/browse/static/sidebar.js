@@ -85,12 +85,12 @@ function showHotKeys({ keys, commands, note }) {
 }
 
 function showSlowCommands({ commands, internal_ms, note }) {
-  const [first] = commands,
-    renderDuration = each =>
-      h(
-        `span.${each.ms >= SLOW_COMMAND_MS ? 'signal' : ''}`,
-        `${formatNumber(roundForDisplay(each.ms))}\u00a0ms`,
-      );
+  const [first] = commands;
+  const renderDuration = each =>
+    h(
+      `span.${each.ms >= SLOW_COMMAND_MS ? 'signal' : ''}`,
+      `${formatNumber(roundForDisplay(each.ms))}\u00a0ms`,
+    );
   updateChildren(
     $('slowest'),
     first
@@ -130,13 +130,16 @@ function showSlowCommands({ commands, internal_ms, note }) {
 let selectedMultiple = 2;
 
 function describeMissRatio({ curve, ratio, evicted_keys, limit_bytes }) {
-  if (evicted_keys === 0 && (!curve || selectedMultiple > 1))
+  if (evicted_keys === 0 && (!curve || selectedMultiple > 1)) {
     return `More memory would not help: ${limit_bytes ? 'nothing is evicted' : 'there is no limit'}.`;
+  }
   const predictedRatio = curve?.find(([multiple]) => multiple === selectedMultiple)?.[1];
-  if (ratio == null)
+  if (ratio == null) {
     return evicted_keys == null ? 'Miss statistics are unavailable.' : 'No reads yet.';
-  if (predictedRatio == null || selectedMultiple === 1)
+  }
+  if (predictedRatio == null || selectedMultiple === 1) {
     return `With the current memory, ${formatPercent(ratio)} of all reads miss.`;
+  }
   const prefix = `${MULTIPLE_LABELS[selectedMultiple] ?? `${selectedMultiple} times`} the memory would`;
   if (Math.abs(predictedRatio - ratio) < 0.005) return `${prefix} barely change the miss ratio.`;
   return predictedRatio < ratio
@@ -145,8 +148,8 @@ function describeMissRatio({ curve, ratio, evicted_keys, limit_bytes }) {
 }
 
 function showMissRatioCurve() {
-  const { misses } = latest.activity,
-    { curve, curve_bytes, ratio, note, evicted_per_second } = misses;
+  const { misses } = latest.activity;
+  const { curve, curve_bytes, ratio, note, evicted_per_second } = misses;
   updateChildren($('more'), describeMissRatio(misses));
   updateChildren(
     $('misses'),
@@ -161,10 +164,10 @@ function showMissRatioCurve() {
   );
   $('curve').toggleAttribute('hidden', !curve);
   if (!curve) return;
-  const last = curve.length - 1,
-    top = Math.max(0.01, ...curve.map(([, share]) => share));
-  const x = i => 6 + (i * 312) / Math.max(1, last),
-    y = share => 176 - (share / top) * 150;
+  const last = curve.length - 1;
+  const top = Math.max(0.01, ...curve.map(([, share]) => share));
+  const x = i => 6 + (i * 312) / Math.max(1, last);
+  const y = share => 176 - (share / top) * 150;
   const line = curve.map(([, share], i) => `${i ? 'L' : 'M'}${x(i)} ${y(share)}`).join('');
   populateElement(
     $('curve'),
@@ -187,10 +190,10 @@ function showMissRatioCurve() {
         'stroke-linecap': 'round',
       }),
       curve.map(([multiple, share], i) => {
-        const isCurrent = multiple === 1,
-          isMarked = isCurrent || multiple === selectedMultiple,
-          anchor = i === 0 ? 'start' : i === last ? 'end' : 'middle',
-          className = isMarked ? 'strong' : null;
+        const isCurrent = multiple === 1;
+        const isMarked = isCurrent || multiple === selectedMultiple;
+        const anchor = i === 0 ? 'start' : i === last ? 'end' : 'middle';
+        const className = isMarked ? 'strong' : null;
         return [
           isMarked &&
             svg('path', {
@@ -230,8 +233,8 @@ function showMissRatioCurve() {
 }
 
 function selectCurvePoint(indexOf) {
-  const { curve } = latest.activity.misses,
-    index = curve.findIndex(([multiple]) => multiple === selectedMultiple);
+  const { curve } = latest.activity.misses;
+  const index = curve.findIndex(([multiple]) => multiple === selectedMultiple);
   [selectedMultiple] =
     curve[Math.max(0, Math.min(curve.length - 1, indexOf(index, curve.length - 1)))];
   showMissRatioCurve();

@@ -12,15 +12,18 @@ const WRAP_POINTS = /(?<=[:./| ])(?!\*)/;
 // Tiles are keyed by link, so that a redraw moves existing elements instead of replacing them.
 let tiles = new Map();
 
-export const formatKeyCount = group =>
-  formatCount(latest.memory.is_estimate ? roundEstimate(group.keys) : group.keys, 'key');
+export function formatKeyCount(group) {
+  return formatCount(latest.memory.is_estimate ? roundEstimate(group.keys) : group.keys, 'key');
+}
+
 export const groupTitle = group => group.only_key ?? group.pattern;
 export const isWasted = group => group.expiring_share < 0.05 && group.unused_bytes > 0;
 
 export function describeExpiration(group) {
   if (!group.expiring_share) return group.keys === 1 ? 'never expires' : 'never expire';
-  if (group.expiring_share < 0.95)
+  if (group.expiring_share < 0.95) {
     return group.expiring_share < 0.5 ? 'most never expire' : 'some never expire';
+  }
   return `${group.keys === 1 ? 'expires' : 'expire'} within ${formatDuration(group.longest_lifetime_ms)}`;
 }
 
@@ -35,9 +38,9 @@ function abbreviate(title) {
 }
 
 function patternTile(group) {
-  const title = truncate(groupTitle(group), 100),
-    shortTitle = abbreviate(title),
-    share = group.unused_bytes / group.bytes;
+  const title = truncate(groupTitle(group), 100);
+  const shortTitle = abbreviate(title);
+  const share = group.unused_bytes / group.bytes;
   const stripes =
     share > 0.02 &&
     h(
@@ -120,20 +123,22 @@ export function drawTreemap() {
     Object.assign(element, { className: `tile ${className}`, title: tooltip });
     updateChildren(element, children);
   }
-  const elements = [...tiles.values()].map(tile => tile.element),
-    focused = document.activeElement;
+  const elements = [...tiles.values()].map(tile => tile.element);
+  const focused = document.activeElement;
   if (
     elements.length !== $('map').children.length ||
     elements.some((each, i) => each !== $('map').children[i])
-  )
+  ) {
     $('map').replaceChildren(...elements);
+  }
   if (elements.includes(focused)) focused.focus({ preventScroll: true });
   layOutTiles();
 }
 
 export function highlightTile(pattern) {
-  for (const tile of tiles.values())
+  for (const tile of tiles.values()) {
     tile.element.ariaCurrent = pattern != null && tile.pattern === pattern ? 'true' : null;
+  }
 }
 
 const totalArea = items => items.reduce((total, each) => total + each.area, 0);
@@ -141,8 +146,8 @@ const totalArea = items => items.reduce((total, each) => total + each.area, 0);
 // Squarified treemap layout: add tiles to a row as long as its worst aspect ratio improves.
 function squarify(items, x, y, width, height) {
   if (!items.length) return [];
-  const side = Math.min(width, height),
-    scale = (width * height) / totalArea(items);
+  const side = Math.min(width, height);
+  const scale = (width * height) / totalArea(items);
   const depthOf = row => (totalArea(row) * scale) / side || 0;
   const worstAspectRatio = row =>
     Math.max(
@@ -150,18 +155,19 @@ function squarify(items, x, y, width, height) {
         .map(each => (each.area * scale) / depthOf(row) ** 2)
         .flatMap(ratio => [ratio, 1 / ratio]),
     );
-  let count = 1,
-    offset = 0;
+  let count = 1;
+  let offset = 0;
   while (
     count < items.length &&
     worstAspectRatio(items.slice(0, count + 1)) <= worstAspectRatio(items.slice(0, count))
-  )
+  ) {
     count++;
-  const depth = depthOf(items.slice(0, count)),
-    rest = items.slice(count);
+  }
+  const depth = depthOf(items.slice(0, count));
+  const rest = items.slice(count);
   const row = items.slice(0, count).map(each => {
-    const length = (each.area * scale) / depth || 0,
-      from = (offset += length) - length;
+    const length = (each.area * scale) / depth || 0;
+    const from = (offset += length) - length;
     return width >= height ? [x, y + from, depth, length] : [x + from, y, length, depth];
   });
   return [
@@ -182,30 +188,33 @@ function layOutStrip(items, width, height) {
 // Return the number of lines that the parts of a name take when they are wrapped.
 function countWrappedLines(parts, columns) {
   if (columns < 1) return Infinity;
-  let lines = 1,
-    used = 0;
+  let lines = 1;
+  let used = 0;
   for (const { length } of parts) {
-    if (used && used + length > columns) (lines++, (used = 0));
+    if (used && used + length > columns) {
+      lines++;
+      used = 0;
+    }
     for (used += length; used > columns; used -= columns) lines++;
   }
   return lines;
 }
 
 export function layOutTiles() {
-  const { clientWidth, clientHeight } = $('map'),
-    isStrip = !$('inside').hidden,
-    items = [...tiles.values()];
+  const { clientWidth, clientHeight } = $('map');
+  const isStrip = !$('inside').hidden;
+  const items = [...tiles.values()];
   const boxes = isStrip
     ? layOutStrip(items, clientWidth, clientHeight)
     : squarify(items, 0, 0, clientWidth, clientHeight);
   boxes.forEach(([x, y, width, height], i) => {
-    const left = Math.round(x),
-      top = Math.round(y),
-      {
-        title,
-        share,
-        element: { style, classList },
-      } = items[i];
+    const left = Math.round(x);
+    const top = Math.round(y);
+    const {
+      title,
+      share,
+      element: { style, classList },
+    } = items[i];
     Object.assign(style, {
       left: `${left}px`,
       top: `${top}px`,
@@ -225,12 +234,12 @@ export function layOutTiles() {
     );
     // Leave room for the size below the name. Only break words in tiles that are wide enough.
     const lines = isStrip
-        ? 1
-        : Math.max(
-            1,
-            Math.floor((height - (isSmall ? 34 : isLarge ? 70 : 50)) / (isSmall ? 15 : 20)),
-          ),
-      parts = title.split(WRAP_POINTS);
+      ? 1
+      : Math.max(
+          1,
+          Math.floor((height - (isSmall ? 34 : isLarge ? 70 : 50)) / (isSmall ? 15 : 20)),
+        );
+    const parts = title.split(WRAP_POINTS);
     const isAbbreviated =
       countWrappedLines(parts, columns) > lines ||
       (columns < 12 && parts.some(part => part.length > columns));

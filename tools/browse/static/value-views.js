@@ -30,43 +30,50 @@ export const TYPES = {
 };
 
 // Escape characters that are invisible or change the text direction.
-const escapeInvisible = text =>
-  text.replace(/[\p{Cc}\p{Cf}]/gu, each =>
+function escapeInvisible(text) {
+  return text.replace(/[\p{Cc}\p{Cf}]/gu, each =>
     each
       .split('')
       .map(unit => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`)
       .join(''),
   );
+}
+
 const isLeaf = value => typeof value !== 'object' || !value;
-const formatLeaf = value =>
-  typeof value === 'string'
+
+function formatLeaf(value) {
+  return typeof value === 'string'
     ? escapeInvisible(JSON.stringify(truncate(value, 10_000)))
     : String(value);
-export const toJson = (value, indent) =>
-  JSON.stringify(
+}
+
+export function toJson(value, indent) {
+  return JSON.stringify(
     value,
     (_, each) => (typeof each === 'bigint' ? JSON.rawJSON(String(each)) : each),
     indent,
   );
+}
 
 function renderInline(value) {
   if (isLeaf(value)) return formatLeaf(value);
-  const isList = Array.isArray(value),
-    items = Object.entries(value).map(([field, each], i) => [
-      h('span.soft', i > 0 && ', ', !isList && `${escapeInvisible(field)}: `),
-      renderInline(each),
-    ]);
+  const isList = Array.isArray(value);
+  const items = Object.entries(value).map(([field, each], i) => [
+    h('span.soft', i > 0 && ', ', !isList && `${escapeInvisible(field)}: `),
+    renderInline(each),
+  ]);
   return isList ? ['[', items, ']'] : ['{ ', items, ' }'];
 }
 
 // Children are rendered lazily, in batches, when their parent is first expanded.
 function renderTree(value, label, depth = 0) {
   const prefix = label != null && h('span.soft', `${escapeInvisible(truncate(label, 200))}: `);
-  if (isLeaf(value) || (depth && toJson(value).length < 60))
+  if (isLeaf(value) || (depth && toJson(value).length < 60)) {
     return h('div', prefix, renderInline(value));
-  const isList = Array.isArray(value),
-    entries = Object.entries(value),
-    end = isList ? ']' : '}';
+  }
+  const isList = Array.isArray(value);
+  const entries = Object.entries(value);
+  const end = isList ? ']' : '}';
   const summary = h(
     'summary',
     { 'data-more': ` ${formatCount(entries.length, 'item')} ▸ ${end}` },
@@ -74,11 +81,11 @@ function renderTree(value, label, depth = 0) {
     isList ? '[' : '{',
   );
   const details = h(
-      'details',
-      { ontoggle: () => details.children.length < 2 && renderNextBatch() },
-      summary,
-    ),
-    children = [];
+    'details',
+    { ontoggle: () => details.children.length < 2 && renderNextBatch() },
+    summary,
+  );
+  const children = [];
   function renderNextBatch() {
     children.push(
       ...entries
@@ -98,12 +105,14 @@ function renderTree(value, label, depth = 0) {
   return details;
 }
 
-const bytesOf = text =>
-  text
+function bytesOf(text) {
+  return text
     .split(/(\\x[0-9a-f]{2})/)
     .flatMap((part, i) =>
       i % 2 ? parseInt(part.slice(2), 16) : [...new TextEncoder().encode(part)],
     );
+}
+
 const hex = (n, width) => n.toString(16).padStart(width, '0');
 
 function renderHexDump({ text, start }) {
@@ -111,10 +120,10 @@ function renderHexDump({ text, start }) {
   return h(
     'pre',
     Array.from({ length: Math.ceil(bytes.length / 16) }, (_, i) => {
-      const row = bytes.slice(i * 16, i * 16 + 16),
-        letters = row
-          .map(byte => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : '·'))
-          .join('');
+      const row = bytes.slice(i * 16, i * 16 + 16);
+      const letters = row
+        .map(byte => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : '·'))
+        .join('');
       return [
         h('span.soft', hex(start + i * 16, 4)),
         `  ${row
@@ -129,8 +138,8 @@ function renderHexDump({ text, start }) {
 }
 
 function renderRows(keyInfo, actionsOf) {
-  const { columns } = TYPES[keyInfo.type],
-    hasLabel = columns.length > 1 && keyInfo.type !== 'zset';
+  const { columns } = TYPES[keyInfo.type];
+  const hasLabel = columns.length > 1 && keyInfo.type !== 'zset';
   // A stream's IDs are usually times, but clients can also choose small numbers.
   const timeOf = text =>
     (keyInfo.type === 'stream' || keyInfo.type === 'TSDB-TYPE') &&
@@ -169,8 +178,8 @@ function renderRows(keyInfo, actionsOf) {
   );
 }
 
-const renderTable = (columns, rows) =>
-  h(
+function renderTable(columns, rows) {
+  return h(
     'table',
     h(
       'thead',
@@ -189,9 +198,13 @@ const renderTable = (columns, rows) =>
       ),
     ),
   );
+}
+
 const formatIdleTime = ms => (ms < 1000 ? `${ms} ms` : formatDuration(Number(ms)));
-const truncationNote = (rows, total) =>
-  rows.length < total ? ` (${rows.length} of ${formatNumber(total)})` : '';
+
+function truncationNote(rows, total) {
+  return rows.length < total ? ` (${rows.length} of ${formatNumber(total)})` : '';
+}
 
 function renderConsumerGroups({ groups, group_count }) {
   return [
@@ -260,21 +273,25 @@ export function viewsOf(keyInfo, actionsOf) {
   );
 }
 
-export const renderView = view =>
-  view && h('div.value', { tabindex: 0, role: 'group', 'aria-label': 'Value' }, view());
+export function renderView(view) {
+  return view && h('div.value', { tabindex: 0, role: 'group', 'aria-label': 'Value' }, view());
+}
+
 export const renderPreview = keyInfo => renderView(Object.values(viewsOf(keyInfo))[0]);
 export const isPaged = tab => ['Data', 'Bytes', 'Text'].includes(tab);
 
 // Describe which part of the value is displayed.
 export function describeVisibleRange(keyInfo, isFirstPage, tab) {
-  if (!isPaged(tab))
+  if (!isPaged(tab)) {
     return keyInfo.format === 'pickle'
       ? 'This pickle was disassembled, not loaded, so none of its code has run. '
       : keyInfo.format && `Decoded from ${keyInfo.format}. `;
-  if (keyInfo.rows)
+  }
+  if (keyInfo.rows) {
     return isFirstPage && !keyInfo.next && keyInfo.rows.length >= keyInfo.length
       ? `All ${formatCount(keyInfo.length, TYPES[keyInfo.type].unit)}. `
       : `${formatNumber(keyInfo.rows.length)} of ${formatNumber(keyInfo.length)}. `;
+  }
   return (
     'start' in keyInfo &&
     (keyInfo.start > 0 || keyInfo.next) &&

@@ -17,10 +17,11 @@ export function setHtml(element, html) {
   const key = active?.dataset.key;
   element.innerHTML = html;
   lastHtml.set(element, html);
-  if (key)
+  if (key) {
     (
       element.querySelector(`[data-key="${CSS.escape(key)}"]`) ?? element.querySelector('button')
     )?.focus();
+  }
   return true;
 }
 

@@ -33,10 +33,11 @@ export const candidatesOf = state => [...state.nodes.values()].filter(node => no
 
 export function paintElection(state, view, layout) {
   const candidates = candidatesOf(state);
-  if (candidates.length)
+  if (candidates.length) {
     return candidates
       .map(node => drawVoteRequest(node, view, layout) + drawVotes(state, node, view, layout))
       .join('');
+  }
   const suspect = suspectedPrimary(state, view);
   return suspect
     ? suspect.failureReports

@@ -27,16 +27,18 @@ function describeDecision(state, node, candidate) {
   if (candidate) {
     const { votes, needed } = candidate;
     const by = votes.at(-1)?.by;
-    if (!votes.length)
+    if (!votes.length) {
       return [
         `Node ${candidate.n} asks: vote for me?`,
         `It is a replica of node ${candidate.candidateFor}.`,
       ];
-    if (votes.length >= needed)
+    }
+    if (votes.length >= needed) {
       return [
         `Node ${by} votes for it, too: a majority.`,
         `${needed} votes are more than half, so no other replica can win.`,
       ];
+    }
     return [
       votes.length > 1
         ? `Node ${by} votes for it, too.`
@@ -45,18 +47,20 @@ function describeDecision(state, node, candidate) {
     ];
   }
   const [count, by] = [node.failureReports.length, node.failureReports.at(-1).by];
-  if (node.failedAt)
+  if (node.failedAt) {
     return [
       `They agree: node ${node.n} has failed.`,
       node.unreachable
         ? 'The other primaries keep serving their keys.'
         : 'Until another node takes over, all requests are refused.',
     ];
-  if (count === 1)
+  }
+  if (count === 1) {
     return [
       `Node ${by} suspects that node ${node.n} has failed.`,
       `${suspicionReason(state, node)} One report is not enough.`,
     ];
+  }
   return [
     `Node ${by} suspects it, too.`,
     `${formatPrimaryCount(count)} suspect node ${node.n}; ${node.needed} must agree.`,
@@ -91,11 +95,12 @@ function describeClientProblem(state, incident, failures) {
   }
   if (!failures) return null;
   const { percent, error } = failures;
-  if (error === 'no reply')
+  if (error === 'no reply') {
     return {
       text: 'Replies are slow.',
       advice: `${percent}% of the test requests got no reply within half a second.`,
     };
+  }
   return {
     text: `${percent === 100 ? 'All' : 'Some'} requests fail.`,
     advice: `${percent}% of the test requests failed. ${REPLY_EXPLANATIONS[error] ?? `Clients get ${escapeHtml(error)}.`}`,
@@ -184,12 +189,13 @@ function stableHeadline(state, { nodes, down, repairable, unreplicated, incident
     ? 'All slots are served.'
     : 'All keys are available.';
   const slow = nodes.find(node => node.fault === 'throttle');
-  if (state.emptiedNodes.length)
+  if (state.emptiedNodes.length) {
     return {
       text: 'Requests are answered again, but keys were lost.',
       advice: `${capitalize(formatNodeList(state.emptiedNodes))} restarted empty. To keep data on disk, use clustrio up --dir.`,
       nodeToRepair: repairable,
     };
+  }
   if (down.length) {
     const redundancy = unreplicated.length
       ? `${capitalize(formatNodeList(unreplicated))} now ha${unreplicated.length > 1 ? 've' : 's'} no replica. To restore redundancy:`
@@ -203,32 +209,36 @@ function stableHeadline(state, { nodes, down, repairable, unreplicated, incident
       nodeToRepair: repairable,
     };
   }
-  if (slow)
+  if (slow) {
     return {
       text: `Node ${slow.n} is slow but still alive.`,
       advice: 'The cluster does not replace slow nodes. To fix it:',
       nodeToRepair: slow,
     };
+  }
   const syncing = nodes.find(node => node.isSyncing);
   if (syncing) return { text: available, advice: `Node ${syncing.n} is syncing its data.` };
   if (isPlanPending(state)) return { text: available, advice: describePlan(state.plan) };
-  if (incident?.hasLostShard)
+  if (incident?.hasLostShard) {
     return {
       text: 'The cluster is healthy again, but keys were lost.',
       advice: 'All nodes of a shard lost their data, so the shard is now empty.',
     };
+  }
   if (state.plan?.state === 'done' && !unreplicated.length) {
-    if (incident?.healthyAt)
+    if (incident?.healthyAt) {
       return {
         text: 'The cluster is healthy.',
         advice: 'Every key has a replica. The cluster repaired itself.',
       };
-    if (!incident)
+    }
+    if (!incident) {
       return {
         text: available,
         advice:
           'This cluster manages itself. The letters show the zones. Wipe a node and watch it recover.',
       };
+    }
   }
   const advice = unreplicated.length
     ? `${capitalize(formatNodeList(unreplicated))} ha${unreplicated.length > 1 ? 've' : 's'} no replica.`

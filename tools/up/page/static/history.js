@@ -26,11 +26,12 @@ export class StateHistory {
       const event = log[this.appliedCount++];
       applyEvent(this.state, event);
       hasChanged ||= event.what !== 'load';
-      if (this.appliedCount % EVENTS_PER_SNAPSHOT === 0)
+      if (this.appliedCount % EVENTS_PER_SNAPSHOT === 0) {
         this.snapshots.push({
           appliedCount: this.appliedCount,
           state: structuredClone(this.state),
         });
+      }
     }
     this.trimLog(log);
     return hasChanged;

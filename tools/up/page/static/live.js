@@ -70,8 +70,9 @@ export class Live {
     this.log.push(event);
     // Delays only increase the offset, so the smallest value is the most accurate.
     const offset = performance.now() - event.t;
-    if (this.clockOffset === null || offset < this.clockOffset || this.log.length === 1)
+    if (this.clockOffset === null || offset < this.clockOffset || this.log.length === 1) {
       this.clockOffset = offset;
+    }
   }
 
   // Nothing to do: past events are in the log, and the server pushes new ones.

@@ -88,8 +88,9 @@ const presentTime = () => source.now() - source.delay;
 
 function paint() {
   const state = stateHistory.state;
-  if (!state.nodes.has(view.selectedNode) && state.nodes.size)
+  if (!state.nodes.has(view.selectedNode) && state.nodes.size) {
     view.selectedNode = state.nodes.keys().next().value;
+  }
   // If there is no cluster yet, the headline shows the message instead.
   $('offline').hidden = !sourceStatus || !state.nodes.size;
   setText($('offline'), sourceStatus);
@@ -126,8 +127,9 @@ function showToast(text) {
 // --- mouse, touch and keyboard input -------------------------------------------------------------
 
 async function sendAction(verb, n, params = {}) {
-  if (source.isLive) goToPresent();
-  else {
+  if (source.isLive) {
+    goToPresent();
+  } else {
     // An action in the past changes the run from there on.
     view.isPlaying = true;
     view.pauseAt = Infinity;
@@ -168,12 +170,17 @@ function runCommand(verb, n = view.selectedNode) {
   const node = state.nodes.get(n);
   if (!node) return;
   view.selectedNode = n;
-  if (verb === 'cancel') view.moveSource = null;
-  else if (verb === 'move') view.moveSource = slotCountOf(state, n) ? n : null;
-  else if (verb === 'add') view.isLive && sendAction('add', n, {});
-  else if (verb === 'wipe') state.plan && sendAction(verb, n);
-  else if ((verb === 'heal') === Boolean(node.fault))
+  if (verb === 'cancel') {
+    view.moveSource = null;
+  } else if (verb === 'move') {
+    view.moveSource = slotCountOf(state, n) ? n : null;
+  } else if (verb === 'add') {
+    if (view.isLive) sendAction('add', n, {});
+  } else if (verb === 'wipe') {
+    if (state.plan) sendAction(verb, n);
+  } else if ((verb === 'heal') === Boolean(node.fault)) {
     sendAction(node.crashed ? 'restart' : verb, n);
+  }
   paint();
 }
 
@@ -217,9 +224,10 @@ function replayFrom(t) {
   view.speed = $('speed').value = 'auto';
   view.isPlaying = true;
   view.followsLive = false;
-  if (source.isLive)
+  if (source.isLive) {
     view.replayEndsAt =
       stateHistory.state.incidents.find(incident => incident.t === t).availableAt + REPLAY_TAIL_MS;
+  }
   timeScale.setSlowMotion(true);
   view.pauseAt = Infinity;
   seek(Math.max(view.earliestTime, t - 400));
@@ -278,11 +286,17 @@ document.addEventListener('click', event => {
   if (find !== undefined) {
     $('find').value = view.searchedKey = find;
     paint();
-  } else if (shape) resizeCluster(shape, +by);
-  else if (verb) runCommand(verb, n ? +n : undefined);
-  else if (n || picked) selectNode(+(n ?? picked));
-  else if (action === 'again') replayFrom(+t);
-  else BUTTON_HANDLERS[element.id]?.();
+  } else if (shape) {
+    resizeCluster(shape, +by);
+  } else if (verb) {
+    runCommand(verb, n ? +n : undefined);
+  } else if (n || picked) {
+    selectNode(+(n ?? picked));
+  } else if (action === 'again') {
+    replayFrom(+t);
+  } else {
+    BUTTON_HANDLERS[element.id]?.();
+  }
 });
 document.addEventListener('dblclick', event => {
   const n = +event.target.closest('.node')?.dataset.n;
@@ -304,20 +318,30 @@ document.addEventListener('keydown', event => {
     event.altKey ||
     document.querySelector('dialog[open]') ||
     element.matches('#find, select')
-  )
+  ) {
     return;
+  }
   const key = event.key.toLowerCase();
   const isNode = element.matches('.node');
-  if (isNode && (key === 'enter' || key === ' ')) selectNode(+element.dataset.n);
-  else if (isNode && key.startsWith('arrow'))
+  if (isNode && (key === 'enter' || key === ' ')) {
+    selectNode(+element.dataset.n);
+  } else if (isNode && key.startsWith('arrow')) {
     moveFocus(element, ['arrowright', 'arrowdown'].includes(key) ? 1 : -1);
-  else if (!view.hasShortcuts && key !== 'escape') return;
-  else if (SHORTCUTS[key]) runCommand(SHORTCUTS[key]);
-  else if (key === ' ' && !element.matches('button, summary, input')) togglePlayback();
-  else if (key === '.' || key === ',') stepToEvent(key === '.' ? 1 : -1);
-  else if (key === '?') $('keys').showModal();
-  else if (key === '/') $('find').focus();
-  else return;
+  } else if (!view.hasShortcuts && key !== 'escape') {
+    return;
+  } else if (SHORTCUTS[key]) {
+    runCommand(SHORTCUTS[key]);
+  } else if (key === ' ' && !element.matches('button, summary, input')) {
+    togglePlayback();
+  } else if (key === '.' || key === ',') {
+    stepToEvent(key === '.' ? 1 : -1);
+  } else if (key === '?') {
+    $('keys').showModal();
+  } else if (key === '/') {
+    $('find').focus();
+  } else {
+    return;
+  }
   event.preventDefault();
 });
 $('find').addEventListener('input', event => {
@@ -380,8 +404,11 @@ function onAnimationFrame(now) {
     );
     if (view.t >= view.pauseAt) togglePlayback();
     if (view.t >= view.replayEndsAt) goToPresent();
-    if (hasChanged) paint();
-    else if (now - lastPaintAt > IDLE_REPAINT_MS) paintText(stateHistory.state);
+    if (hasChanged) {
+      paint();
+    } else if (now - lastPaintAt > IDLE_REPAINT_MS) {
+      paintText(stateHistory.state);
+    }
     if (hasChanged || now - lastPaintAt > IDLE_REPAINT_MS) lastPaintAt = now;
     paintAnimations(stateHistory.state, view);
   }

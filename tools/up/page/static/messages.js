@@ -9,19 +9,22 @@ export const formatNumber = n => numberFormat.format(Math.round(n));
 export const formatSeconds = ms => `${(ms / 1000).toFixed(2)}\u00a0s`;
 export const capitalize = text => text[0].toUpperCase() + text.slice(1);
 export const escapeHtml = text => String(text).replace(/[&<>"']/g, c => `&#${c.charCodeAt(0)};`);
-export const formatClock = ms => {
+
+export function formatClock(ms) {
   const seconds = Math.max(0, ms) / 1000;
   return `${Math.floor(seconds / 60)}:${(Math.floor((seconds % 60) * 100) / 100).toFixed(2).padStart(5, '0')}`;
-};
+}
+
 export const sortNumbers = nodeNumbers => nodeNumbers.toSorted((a, b) => a - b);
 export const formatCount = (n, noun) => `${formatNumber(n)} ${noun}${n === 1 ? '' : 's'}`;
 
-export const formatNodeList = nodeNumbers =>
-  nodeNumbers.length === 1
+export function formatNodeList(nodeNumbers) {
+  return nodeNumbers.length === 1
     ? `node ${nodeNumbers[0]}`
     : nodeNumbers.length > 4
       ? `nodes ${nodeNumbers[0]}, ${nodeNumbers[1]} and ${nodeNumbers.length - 2} others`
       : `nodes ${nodeNumbers.slice(0, -1).join(', ')} and ${nodeNumbers.at(-1)}`;
+}
 
 const FRACTION_NAMES = {
   17: 'a sixth',
@@ -36,23 +39,28 @@ function formatShare(slots) {
   const percent = Math.round((slots / SLOT_COUNT) * 100);
   return FRACTION_NAMES[percent] ?? (percent ? `${percent}%` : 'less than 1%');
 }
-export const formatShareOfKeys = slots =>
-  formatShare(slots) === 'all' ? 'all keys' : `${formatShare(slots)} of all keys`;
 
-export const formatNodeTimeout = state =>
-  state.nodeTimeout === 1000
+export function formatShareOfKeys(slots) {
+  return formatShare(slots) === 'all' ? 'all keys' : `${formatShare(slots)} of all keys`;
+}
+
+export function formatNodeTimeout(state) {
+  return state.nodeTimeout === 1000
     ? 'a second'
     : `${Math.round(state.nodeTimeout / 100) / 10}\u00a0seconds`;
+}
 
 // Why a node is suspected. The nodes don't report how it is unreachable, but the fault implies that.
 const UNREACHABLE_REASONS = {
   kill: 'Its port refuses connections.',
   isolate: 'Not even its machine answers.',
 };
-export const suspicionReason = (state, node) =>
-  node.unreachable
+
+export function suspicionReason(state, node) {
+  return node.unreachable
     ? (UNREACHABLE_REASONS[node.fault] ?? 'It is unreachable.')
     : `It has been silent for ${formatNodeTimeout(state)}.`;
+}
 
 export const FAULT_LABELS = {
   kill: {
@@ -82,8 +90,11 @@ export const FAULT_LABELS = {
   // There is no undo, because the cluster repairs this fault automatically.
   wipe: { verb: 'wiped', state: 'wiped' },
 };
-export const formatShape = ({ shards, replicas }) =>
-  `${formatCount(shards, 'shard')} with ${formatCount(replicas, 'replica')}${shards > 1 ? ' each' : ''}`;
+
+export function formatShape({ shards, replicas }) {
+  return `${formatCount(shards, 'shard')} with ${formatCount(replicas, 'replica')}${shards > 1 ? ' each' : ''}`;
+}
+
 // Prefixes for the plan states of a self-managing cluster. The nodes supply the reason.
 const PLAN_STATE_PREFIXES = {
   working: 'Next: ',
@@ -92,8 +103,10 @@ const PLAN_STATE_PREFIXES = {
   blocked: 'The nodes need your help: ',
 };
 export const isPlanPending = state => Boolean(PLAN_STATE_PREFIXES[state.plan?.state]);
-export const describePlan = ({ state, reason }) =>
-  `${escapeHtml(capitalize((reason.startsWith('waiting') ? '' : (PLAN_STATE_PREFIXES[state] ?? '')) + reason))}.`;
+
+export function describePlan({ state, reason }) {
+  return `${escapeHtml(capitalize((reason.startsWith('waiting') ? '' : (PLAN_STATE_PREFIXES[state] ?? '')) + reason))}.`;
+}
 
 const PLAN_STEP_QUESTIONS = {
   forget: {
@@ -129,20 +142,23 @@ const EVENT_DESCRIPTIONS = {
     const replicas = inSyncReplicasOf(state, event.n).map(node => node.n);
     const node = state.nodes.get(event.n);
     let effect = `It held ${formatShareOfKeys(slots)}, and had no replica.`;
-    if (event.fault === 'throttle')
+    if (event.fault === 'throttle') {
       effect = `Each of its replies now takes up to ${event.ms}\u00a0ms longer.`;
-    else if (!slots)
+    } else if (!slots) {
       effect = node.primary
         ? `It was a replica of node ${node.primary}, so no requests are affected.`
         : 'It had no slots, so no requests are affected.';
-    else if (replicas.length)
+    } else if (replicas.length) {
       effect = `It held ${formatShareOfKeys(slots)}. ${capitalize(formatNodeList(replicas))} ${replicas.length > 1 ? 'are its replicas' : 'is its replica'}.`;
-    if (event.fault === 'wipe')
+    }
+    if (event.fault === 'wipe') {
       return { text: `You wiped node ${event.n} and its disk. ${effect}` };
-    if (event.by === 'crash')
+    }
+    if (event.by === 'crash') {
       return {
         text: `Node ${event.n} has crashed. ${effect} To see why, run: clustrio logs ${event.n}`,
       };
+    }
     const text = `${{ demo: 'To show you what happens, we', outside: 'Another program' }[event.by] ?? 'You'} ${FAULT_LABELS[event.fault].verb} node ${event.n}. ${effect}`;
     if (event.fault !== 'isolate' || !slots) return { text };
     return {
@@ -249,12 +265,14 @@ const EVENT_DESCRIPTIONS = {
           : null,
   ready(state, event) {
     const node = state.nodes.get(event.n);
-    if (node.primary)
+    if (node.primary) {
       return {
         text: `Node ${event.n} is now in sync and can take over if node ${node.primary} fails.`,
       };
-    if (state.emptiedNodes.includes(event.n))
+    }
+    if (state.emptiedNodes.includes(event.n)) {
       return { text: `Node ${event.n} serves its slots again, but their keys are lost.` };
+    }
     return {
       text: slotCountOf(state, event.n)
         ? `Node ${event.n} serves its slots again.`
@@ -270,11 +288,12 @@ const EVENT_DESCRIPTIONS = {
   slots(state, event) {
     if (event.why !== 'moved') return null;
     const node = state.nodes.get(event.to);
-    if (state.plan)
+    if (state.plan) {
       return {
         mergeKey: `slots${event.to}`,
         text: `Node ${event.to} now has ${formatNumber(slotCountOf(state, event.to))} slots.`,
       };
+    }
     const remaining = (node.targetSlotCount ?? 0) - slotCountOf(state, event.to);
     const rest = `The other ${formatNumber(SLOT_COUNT - slotCountOf(state, event.to))} stayed where they were.`;
     return {
@@ -322,16 +341,17 @@ export const describeEvent = (state, event) => EVENT_DESCRIPTIONS[event.what]?.(
 
 // Return an incident's closing line. Keys become available first, and then requests succeed again.
 export function incidentSummary(incident) {
-  if (!incident.recoveredAt)
+  if (!incident.recoveredAt) {
     return `All ${incident.hasLostShard ? 'slots' : 'keys'} are available again after ${formatSeconds(incident.availableAt - incident.t)}.`;
+  }
   const recovery = `All requests are answered again after ${formatSeconds(incident.recoveredAt - incident.t)}.`;
   return incident.failedRequestCount
     ? `${recovery} During the outage, ${formatNumber(incident.failedRequestCount)} of ${formatNumber(incident.requestCount)} test requests failed.`
     : recovery;
 }
 
-export const incidentTitle = incident =>
-  ({
+export function incidentTitle(incident) {
+  return {
     fault: () =>
       incident.wipedNodes
         ? `${capitalize(formatNodeList(sortNumbers([...incident.wipedNodes])))} ${incident.wipedNodes.size > 1 ? 'lose their disks' : 'loses its disk'}`
@@ -350,7 +370,8 @@ export const incidentTitle = incident =>
     shape: () => 'The cluster is resized',
     scripted: () => 'An injected reply',
     trouble: () => 'Something did not work',
-  })[incident.kind]();
+  }[incident.kind]();
+}
 
 // Explanations of the redirects and errors that a client can get.
 export const REPLY_EXPLANATIONS = {

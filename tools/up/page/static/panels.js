@@ -160,13 +160,16 @@ function nodeIcon(node) {
 
 function statusOf(state, node) {
   if (node.removed) return '<span class="soft small">removed</span>';
-  if (node.fault)
+  if (node.fault) {
     return `<span class="signal">${node.crashed ? 'crashed' : FAULT_LABELS[node.fault].state}</span>`;
+  }
   if (node.failedAt) return '<span class="signal">failed</span>';
-  if (node.primary && state.lagBytes[node.n])
+  if (node.primary && state.lagBytes[node.n]) {
     return `<span class="soft small">${(state.lagBytes[node.n] / 1e6).toFixed(1)} MB behind</span>`;
-  if (node.primary)
+  }
+  if (node.primary) {
     return `<span class="soft small">${node.isSyncing ? 'syncing' : 'in sync'}</span>`;
+  }
   const slots = slotCountOf(state, node.n);
   return `<span class="soft small">${isServing(node) ? `${formatNumber(slots)} slots` : 'starting'}</span>`;
 }

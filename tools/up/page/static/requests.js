@@ -52,8 +52,9 @@ export function paintClients(state, layout) {
     if (spaceInGap(layout, gap) < 2.5 * w) return;
     const p = polarPoint(layout, layout.primaryOrbit, clientAngle);
     html += `<rect x="${coord(p.x - w / 2)}" y="${coord(p.y - h / 2)}" width="${coord(w)}" height="${coord(h)}" rx="5" fill="var(--raised)" stroke="var(--ink)" stroke-width="2"/>${drawShardTiles(state, p, w)}`;
-    if (i === 0 && layout.nodeRadius > 24)
+    if (i === 0 && layout.nodeRadius > 24) {
       html += text({ x: p.x + w / 2 + 8, y: p.y + 5 }, 'clients', 'soft');
+    }
   });
   return html;
 }
@@ -68,8 +69,9 @@ function drawShardTiles(state, p, w) {
     .sort(([a], [b]) => a - b)
     .map(([shard, owner], i) => {
       const q = { x: p.x + ((i + 0.5) / owners.size - 0.5) * w * 0.86, y: p.y };
-      if (isClusterDown(state) || !isServing(owner))
+      if (isClusterDown(state) || !isServing(owner)) {
         return icon(q, Math.min(side, w * 0.24), CROSS_ICON, 'var(--signal)', 0.26);
+      }
       return `<rect x="${coord(q.x - side / 2)}" y="${coord(q.y - w * 0.2)}" width="${coord(side)}" height="${coord(w * 0.4)}" rx="1.5" fill="${shardFill(shard)}" stroke="${shardOutline(shard)}"/>`;
     })
     .join('');
@@ -93,8 +95,9 @@ function* requestsInFlight(state, view, layout) {
       const progress = (view.t - k * interval - i * 37) / travelMs;
       // Every other request is a read, which doesn't wait for replication.
       const repliesAt = replicas.length && k % 2 ? 1 + REPLICATION_TIME_FACTOR : 1;
-      if (progress >= 0 && progress <= repliesAt + 1)
+      if (progress >= 0 && progress <= repliesAt + 1) {
         yield { clientAngle, nodeAngle, gap, owner, isFailed, replicas, progress, repliesAt };
+      }
     }
   }
 }
@@ -145,8 +148,9 @@ export function paintRequests(state, view, layout) {
   );
 }
 
-const drawCrosses = (points, r, width) =>
-  `<path d="${points.map(p => `M${coord(p.x - r)} ${coord(p.y - r)}l${coord(2 * r)} ${coord(2 * r)}m0 ${coord(-2 * r)}l${coord(-2 * r)} ${coord(2 * r)}`).join('')}" fill="none" stroke="var(--signal)" stroke-width="${coord(width)}" stroke-linecap="round"/>`;
+function drawCrosses(points, r, width) {
+  return `<path d="${points.map(p => `M${coord(p.x - r)} ${coord(p.y - r)}l${coord(2 * r)} ${coord(2 * r)}m0 ${coord(-2 * r)}l${coord(-2 * r)} ${coord(2 * r)}`).join('')}" fill="none" stroke="var(--signal)" stroke-width="${coord(width)}" stroke-linecap="round"/>`;
+}
 
 // Draw the replication of durable writes inside the ring. The replicas' acknowledgments return
 // before the reply is sent.
@@ -180,8 +184,9 @@ export function paintFailedRequests(state, view, layout) {
   if (
     !incident?.failedRequestCount ||
     (incident.recoveredAt && view.t - incident.recoveredAt > FAILED_REQUESTS_VISIBLE_MS)
-  )
+  ) {
     return '';
+  }
   const isWide = layout.w > 600;
   const cell = isWide ? 11 : 5.2;
   const columns = isWide ? 12 : 15;
@@ -206,8 +211,9 @@ export function paintPackets(state, view, layout) {
       const p = lerpPoint(a, b, clamp01(k));
       // Avoid covering the text in the center.
       const distance = Math.hypot(p.x - layout.x, p.y - layout.y);
-      if (distance > layout.nodeRadius * 3 && distance < layout.ringRadius - layout.ringWidth / 2)
+      if (distance > layout.nodeRadius * 3 && distance < layout.ringRadius - layout.ringWidth / 2) {
         path += `M${coord(p.x)} ${coord(p.y)}h0`;
+      }
     });
   }
   return `<path d="${path}" stroke="var(--soft)" stroke-width="4" stroke-linecap="round"/>`;

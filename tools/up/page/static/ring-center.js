@@ -17,8 +17,9 @@ export function paintCenter(state, view, layout) {
   const candidates = candidatesOf(state);
   const suspect = suspectedPrimary(state, view);
   const timer = drawTimer(state, view, layout, suspect);
-  if (candidates.length)
+  if (candidates.length) {
     return candidates.map(node => drawVoteCount(node, view, layout)).join('') + timer;
+  }
   if (suspect) {
     const votes = suspect.failedAt
       ? `${suspect.needed} of ${suspect.voters ?? suspect.needed} agree`
@@ -90,13 +91,14 @@ function drawVoteCount(node, view, layout) {
     ? 1 + 0.14 * (1 - ease((view.elapsedSince(arrived.at(-1).t) - 850) / 400))
     : 1;
   if (view.elapsedSince(node.votesRequestedAt) < 800) return '';
-  if (!node.votes.length)
+  if (!node.votes.length) {
     return drawSpeechBubble(
       p.x,
       p.y - p.r - 12,
       'Vote for me?',
       Math.max(14, layout.nodeRadius * 0.55),
     );
+  }
   const right = { x: p.x + layout.nodeRadius * 1.75, y: p.y + layout.nodeRadius * 0.2 };
   const fontSize = Math.max(12, layout.nodeRadius * 0.44);
   return (
@@ -125,8 +127,9 @@ function drawTimer(state, view, layout, suspect) {
     isOver
       ? view.t - incident.availableAt > RESULT_VISIBLE_MS
       : !unservedSlotCount(state) && !suspect
-  )
+  ) {
     return '';
+  }
   const startedAt = suspect?.failureReports[0].t ?? candidatesOf(state)[0]?.votesRequestedAt;
   const progress = isOver
     ? 1 - ease((view.elapsedSince(incident.availableAt) - 1100) / TIMER_MOVE_MS)

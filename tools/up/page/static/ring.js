@@ -43,8 +43,12 @@ let layout;
 const nodeElements = new Map();
 const layers = {};
 
-export const nodesInRingOrder = () =>
-  [...layout.positions].sort((a, b) => a[1].angle - b[1].angle || a[0] - b[0]).map(([n]) => n);
+export function nodesInRingOrder() {
+  return [...layout.positions]
+    .sort((a, b) => a[1].angle - b[1].angle || a[0] - b[0])
+    .map(([n]) => n);
+}
+
 export const focusNode = n => nodeElements.get(n)?.focus();
 
 export function paintRing(state, view) {
@@ -70,8 +74,8 @@ export function paintRing(state, view) {
 }
 
 // Draw the connectors between primaries and their slots.
-const drawConnectors = state =>
-  layout.primaryAngles
+function drawConnectors(state) {
+  return layout.primaryAngles
     .filter(({ n }) => slotCountOf(state, n) && isServing(state.nodes.get(n)))
     .map(({ n, angle }) =>
       shardLine(
@@ -82,6 +86,7 @@ const drawConnectors = state =>
       ),
     )
     .join('');
+}
 
 function drawSlotRange(state, view, range) {
   const gap = 1.5 / layout.ringRadius;
@@ -103,12 +108,13 @@ function drawSlotRange(state, view, range) {
       line(layout.ringWidth, shardFill(owner.shard), 'opacity=".38"') +
       line(layout.ringWidth, 'url(#gone)');
   }
-  if (!isUnserved)
+  if (!isUnserved) {
     html += line(
       layout.ringWidth,
       shardFill(owner.shard),
       isFilling ? 'pathLength="1" class="filling"' : '',
     );
+  }
   for (let i = 1; i <= shardStripeCount(owner.shard) && !isUnserved; i++) {
     html += line(
       1.5,
@@ -126,8 +132,9 @@ function drawSlotRange(state, view, range) {
 function rangeLabel({ first, last }, a, b, isUnserved) {
   const size = Math.max(10, layout.ringWidth * 0.38);
   const content = `slots ${first}–${last}`;
-  if ((b - a) * layout.ringRadius < content.length * size * 0.62 + 2 * layout.nodeRadius + 40)
+  if ((b - a) * layout.ringRadius < content.length * size * 0.62 + 2 * layout.nodeRadius + 40) {
     return '';
+  }
   const isBelow = Math.sin((a + b) / 2) > 0.3;
   const r = layout.ringRadius + (isBelow ? 1 : -1) * size * 0.36;
   const path = isBelow ? arcPath(layout, r, b - 16 / r, a) : arcPath(layout, r, a + 16 / r, b);

@@ -4,8 +4,9 @@ export const SLOT_COUNT = 16384;
 
 const LAST_SLOT = SLOT_COUNT - 1;
 
-export const countSlots = ranges =>
-  ranges.reduce((sum, range) => sum + range.last - range.first + 1, 0);
+export function countSlots(ranges) {
+  return ranges.reduce((sum, range) => sum + range.last - range.first + 1, 0);
+}
 
 export const rangesOf = (slotMap, n) => slotMap.filter(range => range.n === n);
 
@@ -34,7 +35,9 @@ export function assignSlots(slotMap, ranges, n, electedAt) {
       previous.electedAt === range.electedAt
     ) {
       merged[merged.length - 1] = { ...previous, last: range.last };
-    } else merged.push(range);
+    } else {
+      merged.push(range);
+    }
   }
   return merged;
 }
@@ -47,11 +50,13 @@ export function keySlot(key) {
   let crc = 0;
   for (const byte of bytes) {
     crc ^= byte << 8;
-    for (let bit = 0; bit < 8; bit++)
+    for (let bit = 0; bit < 8; bit++) {
       crc = (crc & 0x8000 ? (crc << 1) ^ 0x1021 : crc << 1) & 0xffff;
+    }
   }
   return crc & LAST_SLOT;
 }
 
-export const ownerOf = (slotMap, slot) =>
-  slotMap.find(range => range.first <= slot && slot <= range.last)?.n;
+export function ownerOf(slotMap, slot) {
+  return slotMap.find(range => range.first <= slot && slot <= range.last)?.n;
+}

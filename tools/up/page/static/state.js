@@ -22,30 +22,34 @@ const INCIDENT_START_EVENTS = new Set([
   'member',
 ]);
 
-export const initialState = () => ({
-  t: 0,
-  nodeTimeout: 1000,
-  slotMap: [],
-  nodes: new Map(),
-  loadSamples: [],
-  lagBytes: {},
-  durablePrimaries: [],
-  // Only set for a self-managing cluster.
-  plan: null,
-  incidents: [],
-  // The primaries that have restarted without their data since the last fault.
-  emptiedNodes: [],
-  shownQuestions: new Map(),
-});
+export function initialState() {
+  return {
+    t: 0,
+    nodeTimeout: 1000,
+    slotMap: [],
+    nodes: new Map(),
+    loadSamples: [],
+    lagBytes: {},
+    durablePrimaries: [],
+    // Only set for a self-managing cluster.
+    plan: null,
+    incidents: [],
+    // The primaries that have restarted without their data since the last fault.
+    emptiedNodes: [],
+    shownQuestions: new Map(),
+  };
+}
 
-const withNodeDefaults = node => ({
-  failureReports: [],
-  votes: [],
-  candidateFor: null,
-  hasLostMajority: false,
-  isFailoverBlocked: false,
-  ...node,
-});
+function withNodeDefaults(node) {
+  return {
+    failureReports: [],
+    votes: [],
+    candidateFor: null,
+    hasLostMajority: false,
+    isFailoverBlocked: false,
+    ...node,
+  };
+}
 
 export function applyEvent(state, event) {
   state.t = event.t;
@@ -80,8 +84,9 @@ function applyHello(state, event) {
     .map(([first, last, n]) => ({ first, last, n }))
     .sort((a, b) => a.first - b.first);
   for (const range of state.slotMap) state.nodes.get(range.n).shard ??= unusedShardIndex(state);
-  for (const node of state.nodes.values())
+  for (const node of state.nodes.values()) {
     if (!node.primary) node.shard ??= unusedShardIndex(state);
+  }
   for (const node of state.nodes.values()) node.shard ??= state.nodes.get(node.primary).shard;
 }
 
@@ -117,8 +122,9 @@ function findOrStartIncident(state, event) {
     last &&
     !last.healthyAt &&
     (event.what === 'suspected' || (event.what === 'joined' && last.kind === 'shape'))
-  )
+  ) {
     return last;
+  }
   const isOld = !last || last.availableAt || event.t - last.t > INCIDENT_WINDOW_MS;
   const isSameIncident =
     event.what === 'healed'
@@ -174,8 +180,9 @@ const EVENT_HANDLERS = {
   suspected(state, event, node) {
     node.unreachable = Boolean(event.unreachable);
     node.silentSince ??= event.unreachable ? event.t : event.t - state.nodeTimeout;
-    if (!node.failureReports.some(report => report.by === event.by))
+    if (!node.failureReports.some(report => report.by === event.by)) {
       node.failureReports.push({ by: event.by, t: event.t });
+    }
     node.needed = event.needed;
   },
   cleared(state, event, node) {
@@ -196,12 +203,13 @@ const EVENT_HANDLERS = {
   elected(state, event, node, incident) {
     Object.assign(node, { primary: null, candidateFor: null, votes: [], isSyncing: false });
     Object.assign(state.nodes.get(event.place), { primary: event.n, failureReports: [] });
-    if (incident)
+    if (incident) {
       Object.assign(incident, {
         failoverMs: event.after,
         successor: event.n,
         oldPrimary: event.place,
       });
+    }
   },
   slots(state, event) {
     state.slotMap = assignSlots(
@@ -231,7 +239,9 @@ const EVENT_HANDLERS = {
   },
   left(state, event) {
     state.nodes.delete(event.n);
-    for (const node of state.nodes.values()) if (node.primary === event.n) node.primary = null;
+    for (const node of state.nodes.values()) {
+      if (node.primary === event.n) node.primary = null;
+    }
   },
   member(state, event, node, incident) {
     Object.assign(node, {
@@ -291,13 +301,19 @@ function logEvent(state, event, incident) {
   const id = line.mergeKey ?? event.seq;
   // Show each question only once. An unreachable node and a timeout have different questions.
   const topic = event.unreachable ? 'unreachable' : (event.verb ?? event.what);
-  if ((state.shownQuestions.get(topic) ?? id) !== id) delete line.question;
-  else if (line.question) state.shownQuestions.set(topic, id);
+  if ((state.shownQuestions.get(topic) ?? id) !== id) {
+    delete line.question;
+  } else if (line.question) {
+    state.shownQuestions.set(topic, id);
+  }
   const existing = line.mergeKey && incident.lines.find(other => other.mergeKey === line.mergeKey);
   // The cluster may briefly appear healthy between two steps.
   if (existing && line.isLast) incident.lines.splice(incident.lines.indexOf(existing), 1);
-  if (existing && !line.isLast) Object.assign(existing, line);
-  else incident.lines.push({ t: event.t, id: `${event.seq}`, ...line });
+  if (existing && !line.isLast) {
+    Object.assign(existing, line);
+  } else {
+    incident.lines.push({ t: event.t, id: `${event.seq}`, ...line });
+  }
 }
 
 function closeIncidentIfAvailable(state, event, incident) {
@@ -306,8 +322,9 @@ function closeIncidentIfAvailable(state, event, incident) {
     incident.availableAt ||
     !['slots', 'ready', 'renewed'].includes(event.what) ||
     unservedSlotCount(state)
-  )
+  ) {
     return;
+  }
   const wasDown =
     ['fault', 'silence'].includes(incident.kind) &&
     (event.why === 'elected' || incident.failedRequestCount);

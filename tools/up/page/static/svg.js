@@ -6,10 +6,13 @@ export const clamp01 = x => Math.max(0, Math.min(1, x));
 export const ease = x => clamp01(x) ** 2 * (3 - 2 * clamp01(x));
 export const lerp = (a, b, k) => a + (b - a) * k;
 export const lerpPoint = (p, q, k) => ({ x: lerp(p.x, q.x, k), y: lerp(p.y, q.y, k) });
-export const polarPoint = (center, r, angle) => ({
-  x: center.x + r * Math.cos(angle),
-  y: center.y + r * Math.sin(angle),
-});
+
+export function polarPoint(center, r, angle) {
+  return {
+    x: center.x + r * Math.cos(angle),
+    y: center.y + r * Math.sin(angle),
+  };
+}
 
 // Return the path of an arc from angle `a` to `b`, clockwise if `b` is greater.
 export function arcPath(center, r, a, b) {
@@ -24,15 +27,20 @@ export const shardFill = shard => `var(--c${shard % 8})`;
 export const shardOutline = shard => `var(--e${shard % 8})`;
 export const shardStripeCount = shard => Math.floor(shard / 8);
 
-export const circle = (p, r, attributes) =>
-  `<circle cx="${coord(p.x)}" cy="${coord(p.y)}" r="${coord(r)}" ${attributes}/>`;
-export const text = (p, content, className, size) =>
-  `<text class="${className}" x="${coord(p.x)}" y="${coord(p.y)}" ${size ? `font-size="${coord(size)}"` : ''}>${content}</text>`;
+export function circle(p, r, attributes) {
+  return `<circle cx="${coord(p.x)}" cy="${coord(p.y)}" r="${coord(r)}" ${attributes}/>`;
+}
+
+export function text(p, content, className, size) {
+  return `<text class="${className}" x="${coord(p.x)}" y="${coord(p.y)}" ${size ? `font-size="${coord(size)}"` : ''}>${content}</text>`;
+}
 
 export const CHECK_ICON = 'M-.42 .04L-.1 .36L.46-.32';
 export const CROSS_ICON = 'M-.34-.34L.34 .34M.34-.34L-.34 .34';
-export const icon = (p, size, path, color, width = 0.24) =>
-  `<path d="${path}" transform="translate(${coord(p.x)} ${coord(p.y)}) scale(${coord(size)})" fill="none" stroke="${color}" stroke-width="${width}" stroke-linecap="round" stroke-linejoin="round"/>`;
+
+export function icon(p, size, path, color, width = 0.24) {
+  return `<path d="${path}" transform="translate(${coord(p.x)} ${coord(p.y)}) scale(${coord(size)})" fill="none" stroke="${color}" stroke-width="${width}" stroke-linecap="round" stroke-linejoin="round"/>`;
+}
 
 // Draw a thick line in a shard's color. The fill starts slightly before the outline, so that it
 // merges with a shape of the same color.

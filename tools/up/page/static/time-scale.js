@@ -29,8 +29,9 @@ export function isDecision(event) {
   if (event.what === 'fault') return event.fault === 'kill' || event.fault === 'wipe';
   // A slot migration has many steps and is already animated.
   if (event.what === 'step') return event.verb !== 'move';
-  if (event.what === 'suspected' || event.what === 'vote')
+  if (event.what === 'suspected' || event.what === 'vote') {
     return event.count === 1 || event.count === event.needed;
+  }
   return event.what in DECISION_DISPLAY_MS;
 }
 
@@ -90,8 +91,11 @@ export class TimeScale {
     let [low, high] = [0, keyframes.length - 1];
     while (low < high) {
       const middle = (low + high + 1) >> 1;
-      if (keyframes[middle][from] <= value) low = middle;
-      else high = middle - 1;
+      if (keyframes[middle][from] <= value) {
+        low = middle;
+      } else {
+        high = middle - 1;
+      }
     }
     const [a, b] = [keyframes[low], keyframes[low + 1]];
     const slope = b ? (b[to] - a[to]) / (b[from] - a[from]) : 1;
@@ -112,8 +116,11 @@ export class TimeScale {
     this.keyframes.forEach((a, i) => {
       const b = this.keyframes[i + 1];
       if (!b || b.screenTime - a.screenTime < 2 * (b.t - a.t)) return;
-      if (intervals.at(-1)?.[1] === a.t) intervals.at(-1)[1] = b.t;
-      else intervals.push([a.t, b.t]);
+      if (intervals.at(-1)?.[1] === a.t) {
+        intervals.at(-1)[1] = b.t;
+      } else {
+        intervals.push([a.t, b.t]);
+      }
     });
     return intervals;
   }

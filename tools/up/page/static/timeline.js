@@ -31,9 +31,13 @@ const MARKER_LABELS = {
   moving: () => 'slots move',
   ordered: event => `failover to node ${event.n}`,
 };
-const hasMarker = event =>
-  isDecision(event) ||
-  (event.what in MARKER_LABELS && !['suspected', 'vote', 'step'].includes(event.what));
+
+function hasMarker(event) {
+  return (
+    isDecision(event) ||
+    (event.what in MARKER_LABELS && !['suspected', 'vote', 'step'].includes(event.what))
+  );
+}
 
 // Return the chart's range in screen time: the most recent seconds, or the start of the run.
 export function visibleRange(view, timeScale, width) {
@@ -106,8 +110,11 @@ function drawRequestOutcomes(events, samples, x, baseline) {
   // Label the first area of each kind that is wide enough.
   const runs = { answered: [], failed: [] };
   const extendRun = (name, isPresent, a, b) => {
-    if (isPresent && runs[name].at(-1)?.[1] >= a - 1) runs[name].at(-1)[1] = b;
-    else if (isPresent) runs[name].push([Math.max(0, a), b]);
+    if (isPresent && runs[name].at(-1)?.[1] >= a - 1) {
+      runs[name].at(-1)[1] = b;
+    } else if (isPresent) {
+      runs[name].push([Math.max(0, a), b]);
+    }
   };
   samples.forEach((sample, i) => {
     const before = samples[i - 1]?.t ?? sample.t - SAMPLE_INTERVAL_MS;

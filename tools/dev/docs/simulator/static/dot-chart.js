@@ -10,10 +10,11 @@ const RELEASE_MS = 2400;
 const TRAVEL_MS = 900;
 
 // Return the indexes of all dots in a deterministic pseudorandom order.
-const shuffledIndexes = total =>
-  Array.from({ length: total }, (_, i) => i).sort(
+function shuffledIndexes(total) {
+  return Array.from({ length: total }, (_, i) => i).sort(
     (a, b) => ((a * 7919) % 1009) - ((b * 7919) % 1009),
   );
+}
 
 export class DotChart {
   constructor() {

@@ -283,11 +283,12 @@ export class Lessons {
     const lesson = LESSONS[this.lesson];
     const hasChart = Boolean(lesson?.chart) && !$('lessons').hidden;
     document.body.classList.toggle('has-chart', hasChart);
-    if (hasChart)
+    if (hasChart) {
       this.chart.open(
         lesson.buttons.map(([text]) => text),
         lesson.chart,
       );
+    }
   }
 
   open(lesson) {
@@ -311,7 +312,9 @@ export class Lessons {
     if (scenario) {
       const animation = prepareAnimation(scenario);
       this.chart.animate(button, { scenario: animation, durationMs: animation.durationMs });
-    } else if (lesson.chart) this.animateDots(lesson.chart, button, number);
+    } else if (lesson.chart) {
+      this.animateDots(lesson.chart, button, number);
+    }
     const options = lesson.buttons[button][2];
     if (options) this.startCluster(structuredClone(options));
   }
@@ -345,8 +348,9 @@ export class Lessons {
   }
 }
 
-const renderLessonList = () =>
-  `<h2>${LESSONS.length} lessons</h2><p class="soft small">One question, two buttons, one number.</p><ol class="lessons">${LESSONS.map(
+function renderLessonList() {
+  return `<h2>${LESSONS.length} lessons</h2><p class="soft small">One question, two buttons, one number.</p><ol class="lessons">${LESSONS.map(
     (lesson, i) =>
       `<li><button data-lesson="${i}" data-key="lesson${i}"><span class="soft">${i + 1}</span><span><b>${lesson.title}</b><span class="soft small">${lesson.question}</span></span></button></li>`,
   ).join('')}</ol>`;
+}

@@ -38,8 +38,11 @@ export function prepareAnimation(events) {
     const write =
       writes.get(writeNumber) ??
       writes.set(writeNumber, { number: writeNumber, appliedAt: {} }).get(writeNumber);
-    if (what === 'applied') write.appliedAt[n] = t;
-    else write[what] = t;
+    if (what === 'applied') {
+      write.appliedAt[n] = t;
+    } else {
+      write[what] = t;
+    }
   }
   const [partitionAt, crashAt, promotionAt, readAt] = [
     'partitioned',
@@ -115,13 +118,16 @@ export function drawShard({ title, scenario }, elapsed, x, w, h) {
 }
 
 const isDead = ({ scenario, t }) => Boolean(scenario) && t >= scenario.crashAt;
-const line = (p, q, attributes) =>
-  `<path d="M${coord(p.x)} ${coord(p.y)}L${coord(q.x)} ${coord(q.y)}" ${attributes}/>`;
+
+function line(p, q, attributes) {
+  return `<path d="M${coord(p.x)} ${coord(p.y)}L${coord(q.x)} ${coord(q.y)}" ${attributes}/>`;
+}
+
 const THIN_LINE = 'stroke="var(--hair)" stroke-width="2"';
 
 function drawLinks(scene) {
   const { scenario, t, radius, client, primarySpot, replicaSpots, promotionProgress } = scene;
-  if (isDead(scene))
+  if (isDead(scene)) {
     return promotionProgress === 1
       ? line(client, primarySpot, THIN_LINE) +
           line(
@@ -130,6 +136,7 @@ function drawLinks(scene) {
             THIN_LINE,
           )
       : '';
+  }
   const isCut = scenario && t >= scenario.partitionAt;
   const links = replicaSpots.map(replica =>
     line(
@@ -167,10 +174,11 @@ function drawMessages(scene) {
     drawInFlight(client, primarySpot, sentAt - CLIENT_TRAVEL_MS, executedAt, 'request');
     scenario.replicas.forEach((n, i) => {
       const until = appliedAt[n] ?? Infinity;
-      if (until < Infinity)
+      if (until < Infinity) {
         drawInFlight(primarySpot, replicaSpots[i], executedAt, until, 'request');
+      }
       // The write stops at the break in the link.
-      else if (t > executedAt)
+      else if (t > executedAt) {
         html += drawMessage(
           lerpPoint(
             primarySpot,
@@ -181,20 +189,24 @@ function drawMessages(scene) {
           writeNumber,
           'request',
         );
+      }
       // Only draw the acknowledgment if the primary waits for its replicas.
-      if (ackedAt > until)
+      if (ackedAt > until) {
         drawInFlight(replicaSpots[i], primarySpot, until, until + REPLICA_TRAVEL_MS, 'ok');
+      }
     });
-    if (ackedAt !== undefined)
+    if (ackedAt !== undefined) {
       drawInFlight(primarySpot, client, ackedAt, ackedAt + CLIENT_TRAVEL_MS, 'ok');
+    }
   }
   return html;
 }
 
 // Draw the client's final read from the new primary.
 function drawFinalRead({ scenario, t, radius, client, primarySpot }) {
-  if (!isBetween(t, scenario.readAt - 2 * CLIENT_TRAVEL_MS, scenario.readAt + CLIENT_TRAVEL_MS))
+  if (!isBetween(t, scenario.readAt - 2 * CLIENT_TRAVEL_MS, scenario.readAt + CLIENT_TRAVEL_MS)) {
     return '';
+  }
   const k = (t - scenario.readAt) / CLIENT_TRAVEL_MS;
   return k < 0
     ? drawMessage(lerpPoint(client, primarySpot, 1 + k / 2), radius, '?', 'request')
@@ -204,11 +216,12 @@ function drawFinalRead({ scenario, t, radius, client, primarySpot }) {
 // Draw a message: a write shows its number, and an acknowledgment shows a check mark.
 function drawMessage(p, radius, label, kind) {
   const r = radius * 0.42;
-  if (kind === 'ok')
+  if (kind === 'ok') {
     return (
       circle(p, r, `fill="${shardFill(0)}" stroke="${shardOutline(0)}" stroke-width="1.5"`) +
       icon(p, r * 1.3, CHECK_ICON, 'var(--on)')
     );
+  }
   return (
     circle(p, r, 'fill="var(--ink)" stroke="var(--paper)"') +
     (radius > 24 ? text({ x: p.x, y: p.y + r * 0.38 }, label, 'mid bold inverse', r * 1.05) : '')
@@ -218,8 +231,10 @@ function drawMessage(p, radius, label, kind) {
 // --- the state of the client and the nodes -------------------------------------------------------
 
 // Writes arrive in order, so the latest write implies all earlier ones.
-const lastWriteBy = (writes, t, timeOf) =>
-  Math.max(0, ...writes.filter(write => timeOf(write) <= t).map(write => write.number));
+function lastWriteBy(writes, t, timeOf) {
+  return Math.max(0, ...writes.filter(write => timeOf(write) <= t).map(write => write.number));
+}
+
 const formatWriteRange = last => (last > 1 ? `1–${last}` : last ? '1' : 'nothing');
 
 function drawLabel(p, label, size, className = '') {
@@ -275,7 +290,7 @@ function drawNodes(scene) {
       drawLabel({ x: p.x, y: p.y + r + fontSize * 1.3 }, contentsOf(n), fontSize)
     );
   });
-  if (!isDead(scene))
+  if (!isDead(scene)) {
     return (
       disc(primarySpot, 1, radius) +
       drawLabel(
@@ -285,6 +300,7 @@ function drawNodes(scene) {
       ) +
       replicas.join('')
     );
+  }
   const p = lerpPoint(primarySpot, crashedSpot, promotionProgress);
   const crashedNode =
     circle(

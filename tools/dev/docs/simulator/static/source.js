@@ -47,8 +47,11 @@ export class Source {
       ? Math.min(...actionTimes, events.at(-1).t)
       : events.at(-1).t;
     this.log = events.filter(event => event.t < this.simulatedUntil);
-    if (isSameCluster) await this.startCluster(options, this.simulatedUntil);
-    else await restart(options);
+    if (isSameCluster) {
+      await this.startCluster(options, this.simulatedUntil);
+    } else {
+      await restart(options);
+    }
   }
 
   // Start a new cluster and return whether that succeeded. The current cluster stays visible in the
@@ -74,18 +77,19 @@ export class Source {
     }
     this.isBusy = false;
     // The last line of a Python traceback is the error message.
-    if (data.error)
+    if (data.error) {
       this.onChange(
         `The simulator ${this.isReady ? 'has failed' : 'cannot start'}: ${data.error.trim().split('\n').at(-1)}`,
       );
-    else if (data.events) {
+    } else if (data.events) {
       if (data.isNew) {
         this.log = [];
         this.isReady = true;
         this.onChange('');
       }
-      if (data.after !== undefined)
+      if (data.after !== undefined) {
         this.log.length = this.log.findLastIndex(event => event.seq <= data.after) + 1;
+      }
       this.log.push(...data.events);
       this.simulatedUntil = data.simulatedUntil;
     }
@@ -99,8 +103,9 @@ export class Source {
 
   // Keep the simulator ahead of the displayed time `t`.
   prefetch(t) {
-    if (!this.isBusy && this.log.length && this.simulatedUntil < t + LOOKAHEAD_MS)
+    if (!this.isBusy && this.log.length && this.simulatedUntil < t + LOOKAHEAD_MS) {
       this.callWorker('run', { until: Math.round(this.simulatedUntil + STEP_MS) });
+    }
   }
 
   async act(verb, n, params, t) {
@@ -139,8 +144,11 @@ export class Source {
   }
 }
 
-const parseBoundedInt = (value, min, max, fallback) =>
-  Number.isInteger(+value) && value !== null ? Math.min(max, Math.max(min, +value)) : fallback;
+function parseBoundedInt(value, min, max, fallback) {
+  return Number.isInteger(+value) && value !== null
+    ? Math.min(max, Math.max(min, +value))
+    : fallback;
+}
 
 // Parse the run encoded in the URL, if any.
 function readOptionsFromUrl() {
