@@ -9,9 +9,8 @@ export const latest = { activity: null, memory: null };
 
 // Use BigInt for integers that a Number can't represent exactly.
 function reviveBigInt(_, value, context) {
-  return Number.isInteger(value) && !Number.isSafeInteger(value) && /^-?\d+$/.test(context?.source)
-    ? BigInt(context.source)
-    : value;
+  const isInexact = Number.isInteger(value) && !Number.isSafeInteger(value);
+  return isInexact && /^-?\d+$/.test(context?.source) ? BigInt(context.source) : value;
 }
 
 // On failure, the result has `error` and `next` fields.
@@ -35,9 +34,11 @@ export async function callApi(endpoint, body = {}) {
 export const isCluster = () => Boolean(latest.activity?.is_cluster);
 export const primaries = () => latest.activity?.nodes.filter(node => node.role === 'primary') ?? [];
 export const nodeName = n => (isCluster() ? `node ${n}` : 'the server');
+
 // Return the CSS class for the color of a node's shard.
 export function shardColorClass(n) {
-  return `s${(latest.activity?.nodes.find(node => node.number === n)?.shard ?? 0) % 8}`;
+  const shard = latest.activity?.nodes.find(node => node.number === n)?.shard ?? 0;
+  return `s${shard % 8}`;
 }
 
 export function nodeBadge(n) {

@@ -30,73 +30,73 @@ async function runEstimate() {
   }
 }
 
-function renderEstimate(isClustrio) {
-  const { plain_bytes, compressed_bytes, current_bytes, parts, read_keys, notes } = estimate;
-  const sizes = isClustrio
-    ? `The data would take ${formatSize(compressed_bytes)} instead of ${formatSize(plain_bytes)}.`
-    : `The data takes ${formatSize(current_bytes)} here. In Clustrio, it would take ${formatSize(plain_bytes)}, or ${formatSize(compressed_bytes)} compressed.`;
-  return [
-    h(
-      'p',
-      `${sizes} Estimated from ${formatCount(read_keys, 'value')}. `,
-      notes.map(note => `${note} `),
-      button('Estimate again', runEstimate),
-    ),
-    Object.entries(BREAKDOWN_LABELS)
-      .filter(([part]) => parts[part] > 0)
-      .map(([part, label]) =>
-        h(
-          'p.row',
-          h('span.cut', label),
-          percentBar(parts[part] / plain_bytes),
-          h('span', formatPercent(parts[part] / plain_bytes)),
-        ),
-      ),
-  ];
+function describeEstimatedSizes(isClustrio) {
+  const plain = formatSize(estimate.plain_bytes);
+  const compressed = formatSize(estimate.compressed_bytes);
+  if (isClustrio) return `The data would take ${compressed} instead of ${plain}.`;
+  return (
+    `The data takes ${formatSize(estimate.current_bytes)} here. ` +
+    `In Clustrio, it would take ${plain}, or ${compressed} compressed.`
+  );
 }
 
+function renderBreakdownRow([part, label]) {
+  const share = estimate.parts[part] / estimate.plain_bytes;
+  return h('p.row', h('span.cut', label), percentBar(share), h('span', formatPercent(share)));
+}
+
+function renderEstimate(isClustrio) {
+  const { ratio, parts, read_keys, notes } = estimate;
+  const headline =
+    ratio < USEFUL_RATIO
+      ? 'Compression would barely help.'
+      : `Compression would fit ${formatCapacityGain(ratio)}.`;
+  const summary = h(
+    'p',
+    `${describeEstimatedSizes(isClustrio)} Estimated from ${formatCount(read_keys, 'value')}. `,
+    notes.map(note => `${note} `),
+    button('Estimate again', runEstimate),
+  );
+  const breakdown = Object.entries(BREAKDOWN_LABELS).filter(([part]) => parts[part] > 0);
+  return [headline, [summary, breakdown.map(renderBreakdownRow)]];
+}
+
+function renderActualSaving({ saved_bytes, ratio, values, is_enabled }) {
+  const count = formatCount(values, 'compressed value');
+  const body = h(
+    'p',
+    `The same memory holds ${formatCapacityGain(ratio)}, with ${count}.`,
+    !is_enabled && ' Compression is now disabled for new values.',
+  );
+  return [`Compression saves ${formatSize(saved_bytes)}.`, body];
+}
+
+function renderOfferToEstimate(isEnabled, countsAsUse) {
+  const headline = isEnabled ? 'Nothing is compressed yet.' : 'Would compression help?';
+  const body = h(
+    'p',
+    isEnabled && 'Compression starts at half of maxmemory, if it saves enough. ',
+    'An estimate reads about 3 MB of values',
+    countsAsUse ? ', which this server counts as accesses. ' : '. ',
+    button('Estimate the gain', runEstimate),
+  );
+  return [headline, body];
+}
+
+// Return the panel's headline and body.
 function renderPanel() {
   const { compression: actual, counts_as_use } = latest.activity;
-  if (actual?.values) {
-    return [
-      `Compression saves ${formatSize(actual.saved_bytes)}.`,
-      h(
-        'p',
-        `The same memory holds ${formatCapacityGain(actual.ratio)}, with ${formatCount(actual.values, 'compressed value')}.`,
-        !actual.is_enabled && ' Compression is now disabled for new values.',
-      ),
-    ];
+  if (actual?.values) return renderActualSaving(actual);
+  if (!estimate) return renderOfferToEstimate(actual?.is_enabled, counts_as_use);
+  if (estimate.is_growing) {
+    const progress = h('p', `${formatCount(estimate.read_keys, 'value')} read so far.`);
+    return ['Estimating the gain …', progress];
   }
-  if (estimate?.is_growing) {
-    return [
-      'Estimating the gain …',
-      h('p', `${formatCount(estimate.read_keys, 'value')} read so far.`),
-    ];
+  if (estimate.error) {
+    const problem = h('p', formatError(estimate), ' ', button('Try again', runEstimate));
+    return ['No estimate is available.', problem];
   }
-  if (estimate?.error) {
-    return [
-      'No estimate is available.',
-      h('p', formatError(estimate), ' ', button('Try again', runEstimate)),
-    ];
-  }
-  if (estimate) {
-    return [
-      estimate.ratio < USEFUL_RATIO
-        ? 'Compression would barely help.'
-        : `Compression would fit ${formatCapacityGain(estimate.ratio)}.`,
-      renderEstimate(Boolean(actual)),
-    ];
-  }
-  return [
-    actual?.is_enabled ? 'Nothing is compressed yet.' : 'Would compression help?',
-    h(
-      'p',
-      actual?.is_enabled && 'Compression starts at half of maxmemory, if it saves enough. ',
-      'An estimate reads about 3 MB of values',
-      counts_as_use ? ', which this server counts as accesses. ' : '. ',
-      button('Estimate the gain', runEstimate),
-    ),
-  ];
+  return renderEstimate(Boolean(actual));
 }
 
 export function showCompression() {

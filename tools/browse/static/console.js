@@ -15,64 +15,57 @@ let suggestions = [];
 let selectedIndex = 0;
 let historyOffset = 0;
 
+function renderCommandCells({ name, usage, summary }) {
+  const syntax = h('span.name.cut', h('b', name), h('span.soft', usage.slice(name.length)));
+  return [syntax, h('span.soft.cut', summary)];
+}
+
+function renderKeyCells({ key, type, bytes }) {
+  const details = type && `${type}, ${formatSize(bytes)}`;
+  return [h('span.cut', renderKeyName(key)), h('span.soft', details)];
+}
+
+// Return the keys that the page has already loaded, without duplicates.
+function loadedKeys() {
+  const links = [...document.querySelectorAll('#keys a')];
+  const listed = links.map(link => ({ key: new URLSearchParams(link.hash.slice(1)).get('key') }));
+  const hot = latest.activity?.hot.keys ?? [];
+  const largest = latest.memory?.largest ?? [];
+  const byName = new Map([...listed, ...hot, ...largest].map(each => [each.key, each]));
+  return [...byName.values()];
+}
+
 function suggestionsFor(line) {
   const upper = line.toUpperCase();
-  const cells = ({ name: title, usage, summary }) => [
-    h('span.name.cut', h('b', title), h('span.soft', usage.slice(title.length))),
-    h('span.soft.cut', summary),
-  ];
   const command = commands.find(each => upper.startsWith(`${each.name} `));
   if (!command) {
-    return commands
-      .filter(each => line && each.name.startsWith(upper))
-      .map(each => ({ text: `${each.name} `, cells: cells(each) }));
+    const matching = commands.filter(each => line && each.name.startsWith(upper));
+    return matching.map(each => ({ text: `${each.name} `, cells: renderCommandCells(each) }));
   }
   const prefix = line.slice(command.name.length + 1);
-  const listedKeys = [...document.querySelectorAll('#keys a')].map(a => ({
-    key: new URLSearchParams(a.hash.slice(1)).get('key'),
+  const keys = prefix ? loadedKeys().filter(each => each.key.startsWith(prefix)) : [];
+  const keySuggestions = keys.slice(0, SUGGESTIONS_MAX - 1).map(each => ({
+    text: `${command.name} ${quoteArg(each.key)} `,
+    cells: renderKeyCells(each),
   }));
-  const loadedKeys = new Map(
-    [...listedKeys, ...(latest.activity?.hot.keys ?? []), ...(latest.memory?.largest ?? [])].map(
-      each => [each.key, each],
-    ),
-  );
-  const keys = prefix
-    ? [...loadedKeys.values()]
-        .filter(each => each.key.startsWith(prefix))
-        .slice(0, SUGGESTIONS_MAX - 1)
-    : [];
-  return [
-    ...keys.map(each => ({
-      text: `${command.name} ${quoteArg(each.key)} `,
-      cells: [
-        h('span.cut', renderKeyName(each.key)),
-        h('span.soft', each.type && `${each.type}, ${formatSize(each.bytes)}`),
-      ],
-    })),
-    { text: input.value, cells: cells(command) },
-  ];
+  return [...keySuggestions, { text: input.value, cells: renderCommandCells(command) }];
+}
+
+function renderSuggestion({ cells }, i) {
+  const attributes = {
+    id: `offer${i}`,
+    role: 'option',
+    'aria-selected': i === selectedIndex,
+    onclick: () => acceptSuggestion(i),
+  };
+  return h('li', attributes, cells);
 }
 
 function showSuggestions() {
-  suggestions = Array.isArray(commands)
-    ? suggestionsFor(input.value.trimStart()).slice(0, SUGGESTIONS_MAX)
-    : [];
+  const all = Array.isArray(commands) ? suggestionsFor(input.value.trimStart()) : [];
+  suggestions = all.slice(0, SUGGESTIONS_MAX);
   selectedIndex = Math.max(0, Math.min(selectedIndex, suggestions.length - 1));
-  setChildren(
-    $('offers'),
-    suggestions.map((each, i) =>
-      h(
-        'li',
-        {
-          id: `offer${i}`,
-          role: 'option',
-          'aria-selected': i === selectedIndex,
-          onclick: () => acceptSuggestion(i),
-        },
-        each.cells,
-      ),
-    ),
-  );
+  setChildren($('offers'), suggestions.map(renderSuggestion));
   $('offers').hidden = !suggestions.length;
   input.ariaExpanded = String(suggestions.length > 0);
   if (suggestions.length) {
@@ -90,7 +83,8 @@ function acceptSuggestion(i) {
 }
 
 input.oninput = async () => {
-  selectedIndex = historyOffset = 0;
+  selectedIndex = 0;
+  historyOffset = 0;
   if (!commands) {
     commands = [];
     const response = await callApi('commands');
@@ -101,12 +95,8 @@ input.oninput = async () => {
 
 input.onkeydown = event => {
   const step = (event.key === 'ArrowDown') - (event.key === 'ArrowUp');
-  if (
-    event.key === 'Tab' &&
-    !event.shiftKey &&
-    suggestions.length &&
-    suggestions[selectedIndex].text !== input.value
-  ) {
+  const canComplete = suggestions.length > 0 && suggestions[selectedIndex].text !== input.value;
+  if (event.key === 'Tab' && !event.shiftKey && canComplete) {
     acceptSuggestion(selectedIndex);
   } else if (!step) {
     return;
@@ -120,29 +110,33 @@ input.onkeydown = event => {
   event.preventDefault();
 };
 
+function renderReply(line, response) {
+  function restoreLine() {
+    input.value = line;
+    input.focus();
+  }
+  if (response.is_locked) {
+    const unlockButton = button('Unlock', () => unlock(restoreLine));
+    return [h('span.signal', `Not sent: ${response.error}. `), unlockButton];
+  }
+  if (response.error) return [h('span.signal', formatError(response))];
+  return [response.reply, h('span.soft', response.node && `  (node ${response.node})`)];
+}
+
 $('console').onsubmit = async event => {
   event.preventDefault();
   const line = input.value.trim();
-  const row = h('p', h('b', `› ${line}\n`));
-  const replies = $('replies');
   if (!line) return;
   history.push(line);
   input.value = '';
   historyOffset = 0;
   showSuggestions();
+  const row = h('p', h('b', `› ${line}\n`));
+  const replies = $('replies');
   replies.append(row);
   if (replies.children.length > REPLIES_MAX) replies.firstChild.remove();
   const response = await callApi('console', { line });
-  if (response.is_locked) {
-    row.append(
-      h('span.signal', `Not sent: ${response.error}. `),
-      button('Unlock', () => unlock(() => ((input.value = line), input.focus()))),
-    );
-  } else if (response.error) {
-    row.append(h('span.signal', formatError(response)));
-  } else {
-    row.append(response.reply, h('span.soft', response.node && `  (node ${response.node})`));
-  }
+  row.append(...renderReply(line, response));
   replies.scrollTop = replies.scrollHeight;
   if (response.may_have_written) notifyChanged();
 };

@@ -9,15 +9,12 @@ const focusKey = element => element.getAttribute('href') ?? element.textContent;
 
 // Replace an element's children, keeping the focus on the same link or button if it still exists.
 export function setChildren(element, ...children) {
-  const focused =
-    element !== document.activeElement &&
-    element.contains(document.activeElement) &&
-    document.activeElement;
+  const focused = document.activeElement;
+  const hadFocus = element !== focused && element.contains(focused);
   element.replaceChildren(...flattenChildren(children));
-  if (!focused) return;
-  const same = [...element.querySelectorAll(focused.tagName)].find(
-    each => focusKey(each) === focusKey(focused),
-  );
+  if (!hadFocus) return;
+  const candidates = [...element.querySelectorAll(focused.tagName)];
+  const same = candidates.find(each => focusKey(each) === focusKey(focused));
   (same ?? $('headline')).focus({ preventScroll: true });
 }
 
@@ -48,27 +45,22 @@ export function populateElement(element, classes, children) {
 
 // Create an element with classes, optional attributes and children: h('a.link', { href }, 'text').
 export function h(selector, ...children) {
-  return populateElement(
-    document.createElement(selector.split('.')[0]),
-    selector.split('.').slice(1),
-    children,
-  );
+  const [tag, ...classes] = selector.split('.');
+  return populateElement(document.createElement(tag), classes, children);
 }
 
 export function svg(tag, ...children) {
-  return populateElement(document.createElementNS('http://www.w3.org/2000/svg', tag), [], children);
+  const element = document.createElementNS('http://www.w3.org/2000/svg', tag);
+  return populateElement(element, [], children);
 }
 
 // Render a key or pattern, highlighting its escaped bytes.
 export function renderKeyName(key, maxLength = 200) {
-  return h(
-    'span.name',
-    key === ''
-      ? h('span.byte', '(empty)')
-      : truncate(key, maxLength)
-          .split(/((?:\\x[0-9a-f]{2})+)/)
-          .map((part, i) => (i % 2 ? h('span.byte', part) : part)),
-  );
+  if (key === '') return h('span.name', h('span.byte', '(empty)'));
+  // Every second part is a run of escapes.
+  const parts = truncate(key, maxLength).split(/((?:\\x[0-9a-f]{2})+)/);
+  const highlighted = parts.map((part, i) => (i % 2 ? h('span.byte', part) : part));
+  return h('span.name', highlighted);
 }
 
 export function truncate(text, maxLength) {
@@ -78,11 +70,8 @@ export function truncate(text, maxLength) {
 export const screenHref = (kind, text) => `#${new URLSearchParams({ [kind]: text })}`;
 
 export function screenLink(kind, text, ...children) {
-  return h(
-    'a.link',
-    { href: screenHref(kind, text) },
-    children.length ? children : renderKeyName(text, 60),
-  );
+  const label = children.length ? children : renderKeyName(text, 60);
+  return h('a.link', { href: screenHref(kind, text) }, label);
 }
 
 export function button(text, onclick, className = 'link') {

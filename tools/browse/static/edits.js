@@ -23,9 +23,9 @@ export function notifyChanged(isLarge = false) {
 
 // Quote an argument using the console's syntax.
 export function quoteArg(arg) {
-  return /^[^\s"'\\]+$/.test(arg)
-    ? arg
-    : `"${arg.replace(/\\(?!x[0-9a-f]{2})|"/g, '\\$&').replaceAll('\n', '\\n')}"`;
+  if (/^[^\s"'\\]+$/.test(arg)) return arg;
+  const escaped = arg.replace(/\\(?!x[0-9a-f]{2})|"/g, '\\$&').replaceAll('\n', '\\n');
+  return `"${escaped}"`;
 }
 
 export function showLock({ unlocked_s }) {
@@ -35,16 +35,13 @@ export function showLock({ unlocked_s }) {
     'd',
     isUnlocked ? 'M3 6V4a3 3 0 0 1 5.8-1.2' : 'M3 6V4a3 3 0 0 1 6 0v2',
   );
-  updateChildren(
-    $('locked'),
-    ($('lock').ariaLabel = isUnlocked
-      ? `Unlocked for ${Math.ceil(unlocked_s / 60)} min`
-      : 'Read-only'),
-  );
+  const label = isUnlocked ? `Unlocked for ${Math.ceil(unlocked_s / 60)} min` : 'Read-only';
+  $('lock').ariaLabel = label;
+  updateChildren($('locked'), label);
 }
 
 // The dialog stays open if `send` returns an error, so that the user's input isn't lost.
-function showConfirmDialog(title, body, submitLabel, send, onSuccess) {
+function showConfirmDialog({ title, body, submitLabel, send, onSuccess }) {
   const errorLine = h('p.signal', { role: 'alert' });
   const submitButton = h('button.go', submitLabel);
   async function onsubmit(event) {
@@ -58,20 +55,10 @@ function showConfirmDialog(title, body, submitLabel, send, onSuccess) {
     if (submitButton.isConnected) $('ask').close();
     onSuccess(response);
   }
-  $('ask').replaceChildren(
-    h(
-      'form',
-      { onsubmit },
-      h('h2', { id: 'question' }, title),
-      body,
-      errorLine,
-      h(
-        'footer',
-        button('Cancel', () => $('ask').close(), 'line'),
-        submitButton,
-      ),
-    ),
-  );
+  const heading = h('h2', { id: 'question' }, title);
+  const cancelButton = button('Cancel', () => $('ask').close(), 'line');
+  const footer = h('footer', cancelButton, submitButton);
+  $('ask').replaceChildren(h('form', { onsubmit }, heading, body, errorLine, footer));
   $('ask').showModal();
   return submitButton;
 }
@@ -81,17 +68,20 @@ export function unlock(onSuccess) {
   if (may_unlock === false) {
     return showToast('This page was started with --read-only, and cannot be unlocked.');
   }
-  const warning = `${rate ? `It is serving about ${formatNumber(roundEstimate(rate))} requests per second. ` : ''}Changes cannot be undone. The page locks itself again after 15 minutes.`;
-  showConfirmDialog(
-    `Allow changes to ${server}?`,
-    h('p.soft', warning),
-    'Unlock',
-    () => callApi('lock', { unlock: true }),
-    response => {
+  const load = rate
+    ? `It is serving about ${formatNumber(roundEstimate(rate))} requests per second. `
+    : '';
+  const warning = `${load}Changes cannot be undone. The page locks itself again after 15 minutes.`;
+  showConfirmDialog({
+    title: `Allow changes to ${server}?`,
+    body: h('p.soft', warning),
+    submitLabel: 'Unlock',
+    send: () => callApi('lock', { unlock: true }),
+    onSuccess(response) {
       showLock(response);
       onSuccess?.();
     },
-  );
+  });
 }
 
 export async function toggleLock() {
@@ -104,67 +94,72 @@ export async function toggleLock() {
   }
 }
 
+function renderTextField(text, isSingleLine, oninput) {
+  const rows = Math.min(12, 1 + text.split('\n').length + Math.floor(text.length / 60));
+  const field = h(isSingleLine ? 'input' : 'textarea', {
+    'aria-labelledby': 'question',
+    rows: isSingleLine ? null : rows,
+    spellcheck: false,
+    oninput,
+  });
+  field.value = text;
+  return field;
+}
+
 // `writeCommand` builds the command from the entered text. The command is only sent if the reply to
 // `readCommand` still matches `version`.
 export function openEditDialog(edit) {
   if (!isUnlocked) return unlock(() => openEditDialog(edit));
   const { title, text, isSingleLine, writeCommand, readCommand = [], version = '' } = edit;
   const preview = h('code');
+  const field = text == null ? null : renderTextField(text, isSingleLine, showPreview);
   const command = () => writeCommand(field?.value);
-  const oninput = () => setChildren(preview, truncate(command().map(quoteArg).join(' '), 300));
-  const field =
-    text == null
-      ? null
-      : h(isSingleLine ? 'input' : 'textarea', {
-          'aria-labelledby': 'question',
-          rows: isSingleLine
-            ? null
-            : Math.min(12, 1 + text.split('\n').length + Math.floor(text.length / 60)),
-          spellcheck: false,
-          oninput,
-        });
-  if (field) field.value = text;
-  oninput();
-  const conditionNote =
-    readCommand.length > 0 &&
-    h(
-      'p.soft.small',
-      'The change is only sent if the value is unchanged since you opened it. Escape bytes as \\xNN.',
-    );
-  showConfirmDialog(
+  function showPreview() {
+    setChildren(preview, truncate(command().map(quoteArg).join(' '), 300));
+  }
+  showPreview();
+  const condition =
+    'The change is only sent if the value is unchanged since you opened it. Escape bytes as \\xNN.';
+  showConfirmDialog({
     title,
-    [field, preview, conditionNote],
-    'Send',
-    () => callApi('change', { command: command(), if: readCommand, version }),
-    () => notifyChanged(),
-  );
+    body: [field, preview, readCommand.length > 0 && h('p.soft.small', condition)],
+    submitLabel: 'Send',
+    send: () => callApi('change', { command: command(), if: readCommand, version }),
+    onSuccess: () => notifyChanged(),
+  });
+}
+
+function renderDeletionRow(label, count) {
+  return h('p.row', h('span.group', label), h('span', formatCount(count, 'key')));
+}
+
+function renderDeletionGroup({ keys, pattern, example }) {
+  const exampleName = renderKeyName(example, 100);
+  if (keys <= 1) return renderDeletionRow(exampleName, keys);
+  const label = [renderKeyName(pattern, 100), h('span.soft.small', 'such as ', exampleName)];
+  return renderDeletionRow(label, keys);
 }
 
 function renderDeletionPreview({ keys, groups, other_keys, is_complete, notes }) {
-  const row = (label, count) => h('p.row', label, h('span', formatCount(count, 'key')));
+  const limitWarning =
+    'The preview stopped at its size limit, so more keys may match. ' +
+    'Repeat the deletion to remove them.';
+  const scope = keys
+    ? 'Only the keys counted here are deleted. This cannot be undone.'
+    : 'No keys match.';
   return [
-    groups.map(each =>
-      row(
-        h(
-          'span.group',
-          renderKeyName(each.keys > 1 ? each.pattern : each.example, 100),
-          each.keys > 1 && h('span.soft.small', 'such as ', renderKeyName(each.example, 100)),
-        ),
-        each.keys,
-      ),
-    ),
-    other_keys > 0 && row(h('span.group', 'other patterns'), other_keys),
+    groups.map(renderDeletionGroup),
+    other_keys > 0 && renderDeletionRow('other patterns', other_keys),
     notes.map(note => h('p.signal', note)),
-    !is_complete &&
-      h(
-        'p.signal',
-        'The preview stopped at its size limit, so more keys may match. Repeat the deletion to remove them.',
-      ),
-    h(
-      'p.soft.small',
-      keys ? 'Only the keys counted here are deleted. This cannot be undone.' : 'No keys match.',
-    ),
+    !is_complete && h('p.signal', limitWarning),
+    h('p.soft.small', scope),
   ];
+}
+
+function reportDeletion({ deleted, left }) {
+  const remainder = left ? `, and stopped with ${formatNumber(left)} left` : '';
+  showToast(`Deleted ${formatCount(deleted, 'key')}${remainder}.`);
+  notifyChanged(true);
 }
 
 // Preview the keys that match a pattern, and delete them once the user confirms. Both phases take
@@ -180,42 +175,29 @@ export async function deleteMatching(pattern) {
       const response = await callApi('delete', { ticket: preview.ticket });
       if (response.error) notifyChanged(true);
       if (response.error || !response.left || !isOpen()) return response;
-      setChildren(
-        status,
-        `Deleted ${formatNumber(response.deleted)} of ${formatCount(preview.keys, 'key')} …`,
-      );
+      const total = formatCount(preview.keys, 'key');
+      setChildren(status, `Deleted ${formatNumber(response.deleted)} of ${total} …`);
     }
   }
-  const submitButton = showConfirmDialog(
-    ['Delete the keys that match ', renderKeyName(pattern, 100), '?'],
-    [status, body],
-    'Delete',
+  const submitButton = showConfirmDialog({
+    title: ['Delete the keys that match ', renderKeyName(pattern, 100), '?'],
+    body: [status, body],
+    submitLabel: 'Delete',
     send,
-    ({ deleted, left }) => {
-      showToast(
-        `Deleted ${formatCount(deleted, 'key')}${left ? `, and stopped with ${formatNumber(left)} left` : ''}.`,
-      );
-      notifyChanged(true);
-    },
-  );
+    onSuccess: reportDeletion,
+  });
   submitButton.disabled = true;
-  for (
-    preview = await callApi('preview', { pattern });
-    isOpen() && !preview.error && !preview.is_ready;
-    preview = await callApi('preview', { ticket: preview.ticket })
-  ) {
-    setChildren(
-      status,
-      `Found ${formatCount(preview.keys, 'key')} among about ${formatNumber(preview.looked_at)} so far …`,
-    );
+  preview = await callApi('preview', { pattern });
+  while (isOpen() && !preview.error && !preview.is_ready) {
+    const found = formatCount(preview.keys, 'key');
+    setChildren(status, `Found ${found} among about ${formatNumber(preview.looked_at)} so far …`);
+    preview = await callApi('preview', { ticket: preview.ticket });
   }
   if (!isOpen()) return;
   if (preview.error) return setChildren(status, h('span.signal', formatError(preview)));
   setChildren(status);
   setChildren(body, renderDeletionPreview(preview));
-  setChildren(
-    submitButton,
-    `Delete ${preview.keys === 1 ? 'one key' : `${formatNumber(preview.keys)} keys`}`,
-  );
+  const exactCount = preview.keys === 1 ? 'one key' : `${formatNumber(preview.keys)} keys`;
+  setChildren(submitButton, `Delete ${exactCount}`);
   submitButton.disabled = !preview.keys;
 }

@@ -21,9 +21,9 @@ export function formatPercent(share) {
 }
 
 export function formatCount(n, noun) {
-  return n === 1
-    ? `one ${noun}`
-    : `${n >= 1e6 ? `${roundForDisplay(n / 1e6)} million` : formatNumber(n)} ${noun.replace(/ry$/, 'rie')}s`;
+  if (n === 1) return `one ${noun}`;
+  const number = n >= 1e6 ? `${roundForDisplay(n / 1e6)} million` : formatNumber(n);
+  return `${number} ${noun.replace(/ry$/, 'rie')}s`;
 }
 
 export const capitalize = text => text[0].toUpperCase() + text.slice(1);
@@ -34,11 +34,11 @@ export function formatError(response) {
 
 export function formatSize(bytes) {
   if (bytes == null) return 'unknown';
-  const n = roundEstimate(bytes);
-  const [unit, unitName] = SIZE_UNITS.find(([each]) => n >= each) ?? [];
-  return unit
-    ? `${(n / unit).toFixed(n < 10 * unit ? 1 : 0)}\u00a0${unitName}`
-    : `${Math.round(bytes)}\u00a0bytes`;
+  const rounded = roundEstimate(bytes);
+  const [unit, unitName] = SIZE_UNITS.find(([each]) => rounded >= each) ?? [];
+  if (!unit) return `${Math.round(bytes)}\u00a0bytes`;
+  const decimals = rounded < 10 * unit ? 1 : 0;
+  return `${(rounded / unit).toFixed(decimals)}\u00a0${unitName}`;
 }
 
 export function formatDuration(ms) {
@@ -50,14 +50,14 @@ export function formatDuration(ms) {
     .replace('60 seconds', 'a minute');
 }
 
+const YEAR_10000_MS = 253_402_300_800_000;
+
 // Format a Unix time in milliseconds as UTC, or return null if it is out of range.
 export function formatTimestamp(ms) {
-  return Number(ms) < 253_402_300_800_000
-    ? `${new Date(Number(ms))
-        .toISOString()
-        .replace('T', ' ')
-        .replace(/(\.000)?Z/, '')} UTC`
-    : null;
+  const isInRange = Number(ms) < YEAR_10000_MS;
+  if (!isInRange) return null;
+  const iso = new Date(Number(ms)).toISOString();
+  return `${iso.replace('T', ' ').replace(/(\.000)?Z/, '')} UTC`;
 }
 
 // Labels for the access statistic that each kind of eviction policy provides.

@@ -60,26 +60,27 @@ async function showScreen() {
   highlightTile(pattern);
   layOutTiles();
   hasFailed = false;
-  if (key !== null) return void (hasFailed = (await showKey(key, isCurrent)) === false);
+  if (key !== null) {
+    hasFailed = (await showKey(key, isCurrent)) === false;
+    return;
+  }
   if (query !== null) return showSearch(query, isCurrent);
   if (!memory) return;
   if (isHome) return hasFewKeys ? showAllKeys(isCurrent) : showOverview();
   const group = memory.patterns.find(each => each.pattern === pattern);
-  return group
-    ? showPattern(group, isCurrent, () => (location.hash = screenHref('search', pattern)))
-    : showSearch(pattern, isCurrent);
+  if (!group) return showSearch(pattern, isCurrent);
+  return showPattern(group, isCurrent, () => {
+    location.hash = screenHref('search', pattern);
+  });
 }
 
 function showNotes(error) {
   // Both responses may mention the same unreachable node, so keep only the more recent note.
   const notes = [...(latest.activity?.notes ?? []), ...(latest.memory?.notes ?? [])];
   const prefixes = notes.map(note => note.split(':')[0]);
-  updateChildren(
-    $('notes'),
-    (error ? [error] : notes.filter((_, i) => prefixes.indexOf(prefixes[i]) === i)).map(note =>
-      h('p', note),
-    ),
-  );
+  const distinctNotes = notes.filter((_, i) => prefixes.indexOf(prefixes[i]) === i);
+  const paragraphs = (error ? [error] : distinctNotes).map(note => h('p', note));
+  updateChildren($('notes'), paragraphs);
 }
 
 // --- sampling ------------------------------------------------------------------------------------
@@ -112,61 +113,50 @@ async function sampleMemory(options) {
     showLegend(sampleMemory);
     showNotes();
     // Avoid redrawing a screen while the user is reading it.
-    if (
-      !location.hash ||
-      (isFirst && !urlParams().has('search')) ||
-      (urlParams().has('pattern') && !memory.is_growing)
-    ) {
-      showScreen();
-    }
+    const wasWaiting = isFirst && !urlParams().has('search');
+    const isPatternComplete = urlParams().has('pattern') && !memory.is_growing;
+    if (!location.hash || wasWaiting || isPatternComplete) showScreen();
     if (!memory.is_growing) break;
   }
   isSampling = false;
 }
 
+function hasKeyCountChanged(memory, activity) {
+  const difference = Math.abs((activity.keys ?? 0) - (memory.keysAtStart ?? 0));
+  if (memory.keys <= FEW_KEYS_MAX) return difference > 0;
+  const isOld = Date.now() - memory.receivedAt > RESAMPLE_INTERVAL_MIN_MS;
+  return difference > RESAMPLE_THRESHOLD * memory.keys && (isOld || !memory.is_estimate);
+}
+
 function resampleIfNeeded() {
   const { memory, activity } = latest;
   if (isSampling) return;
-  if (
-    !memory ||
-    sampledPrimaries !== reachablePrimaries() ||
-    memory.notes.some(note => note.startsWith('Node'))
-  ) {
-    return sampleMemory({ again: !memory });
+  if (!memory) return sampleMemory({ again: true });
+  const hasSkippedNode = memory.notes.some(note => note.startsWith('Node'));
+  if (hasSkippedNode || sampledPrimaries !== reachablePrimaries()) {
+    return sampleMemory({ again: false });
   }
-  const difference = Math.abs((activity.keys ?? 0) - (memory.keysAtStart ?? 0));
-  const isOld = Date.now() - memory.receivedAt > RESAMPLE_INTERVAL_MIN_MS;
-  if (
-    memory.keys <= FEW_KEYS_MAX
-      ? difference > 0
-      : difference > RESAMPLE_THRESHOLD * memory.keys && (isOld || !memory.is_estimate)
-  ) {
-    sampleMemory({ again: true });
-  }
+  if (hasKeyCountChanged(memory, activity)) sampleMemory({ again: true });
 }
 
 // --- polling -------------------------------------------------------------------------------------
 
+function renderDatabaseOption(number) {
+  const selected = number === latest.activity.database ? '' : null;
+  return h('option', { value: number, selected }, `Database ${number}`);
+}
+
 function showServerInfo() {
-  const { server, is_cluster, requests_per_second: rate, database, databases } = latest.activity;
+  const { server, is_cluster, requests_per_second: rate, databases } = latest.activity;
   const count = primaries().length;
-  updateChildren(
-    $('source'),
-    [
-      server,
-      is_cluster && `${count} ${count === 1 ? 'primary' : 'primaries'}`,
-      rate != null && `${formatNumber(roundEstimate(rate))} requests per second`,
-    ]
-      .filter(Boolean)
-      .join(' · '),
-  );
+  const facts = [
+    server,
+    is_cluster && `${count} ${count === 1 ? 'primary' : 'primaries'}`,
+    rate != null && `${formatNumber(roundEstimate(rate))} requests per second`,
+  ];
+  updateChildren($('source'), facts.filter(Boolean).join(' · '));
   $('database').hidden = databases.length < 2;
-  updateChildren(
-    $('database'),
-    databases.map(each =>
-      h('option', { value: each, selected: each === database ? '' : null }, `Database ${each}`),
-    ),
-  );
+  updateChildren($('database'), databases.map(renderDatabaseOption));
 }
 
 async function pollActivity() {
@@ -248,17 +238,20 @@ $('database').onchange = async () => {
 
 $('theme').onclick = () => {
   const { dataset } = document.documentElement;
-  const isDark = dataset.theme
-    ? dataset.theme === 'dark'
-    : matchMedia('(prefers-color-scheme: dark)').matches;
+  const prefersDark = matchMedia('(prefers-color-scheme: dark)').matches;
+  const isDark = dataset.theme ? dataset.theme === 'dark' : prefersDark;
   dataset.theme = isDark ? 'light' : 'dark';
 };
 
 $('lock').onclick = toggleLock;
 
 // On a phone, collapse the side panels so that only their one-line summaries are visible.
-narrowScreen.onchange = () =>
-  document.querySelectorAll('#side > details').forEach(each => (each.open = !narrowScreen.matches));
+narrowScreen.onchange = () => {
+  for (const panel of document.querySelectorAll('#side > details')) {
+    panel.open = !narrowScreen.matches;
+  }
+};
+
 narrowScreen.onchange();
 new ResizeObserver(layOutTiles).observe($('map'));
 

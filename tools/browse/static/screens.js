@@ -34,101 +34,95 @@ export const FEW_KEYS_MAX = 200;
 const VISIBLE_KEY_CHARS = 24;
 
 export function breadcrumbs(pattern) {
-  return [
-    h('a.link', { href: '#' }, 'All keys'),
-    pattern != null && [' › ', screenLink('pattern', pattern)],
-    '\u2002·\u2002',
-  ];
+  const patternLink = pattern != null && [' › ', screenLink('pattern', pattern)];
+  return [h('a.link', { href: '#' }, 'All keys'), patternLink, '\u2002·\u2002'];
+}
+
+function showEmptyOverview() {
+  const { keys, notes } = latest.memory;
+  if (keys || notes.length) return showHeadline('No keys can be displayed.');
+  const [host, port] = (latest.activity?.server ?? 'localhost:6379').split(/:(?=\d+$)/);
+  const command = renderKeyName(`clustrio cli -h ${host} -p ${port} SET greeting hello`);
+  const advice = ['Store one with the console below, or from a shell: ', command];
+  showHeadline('There are no keys yet.', advice);
+}
+
+function describeShareOfData(group) {
+  const { bytes, is_estimate } = latest.memory;
+  if (!bytes) return ` has ${formatKeyCount(group)}.`;
+  return ` fills ${is_estimate ? 'about ' : ''}${formatPercent(group.share)} of your data.`;
+}
+
+function describeKeysOf(group) {
+  const expiration = describeExpiration(group);
+  if (group.keys === 1) return `This key ${expiration}`;
+  const isMixed = group.expiring_share > 0 && group.expiring_share < 0.95;
+  if (isMixed) return `Of its ${formatKeyCount(group)}, ${expiration}`;
+  return `Its ${formatKeyCount(group)} ${expiration}`;
+}
+
+function renderUnusedShare(group, isHighlighted) {
+  const share = group.unused_bytes / group.bytes;
+  const subject = group.keys === 1 ? 'is' : `${formatPercent(share)} are`;
+  const label = USAGE_LABELS[latest.memory.usage].unused;
+  return share > 0.05 && [', and ', h(isHighlighted ? 'b.signal' : 'b', `${subject} ${label}`)];
+}
+
+function renderEvictionNote(keysPerSecond) {
+  const count = formatCount(roundEstimate(keysPerSecond), 'key');
+  return h('span.wide', `Memory is full, so about ${count} are evicted per second.`);
 }
 
 export function showOverview() {
-  const { patterns, usage, bytes, keys, is_estimate } = latest.memory;
-  const misses = latest.activity?.misses;
-  if (!patterns.length) {
-    if (keys || latest.memory.notes.length) return showHeadline('No keys can be displayed.');
-    const [host, port] = (latest.activity?.server ?? 'localhost:6379').split(/:(?=\d+$)/);
-    return showHeadline('There are no keys yet.', [
-      'Store one with the console below, or from a shell: ',
-      renderKeyName(`clustrio cli -h ${host} -p ${port} SET greeting hello`),
-    ]);
-  }
-  const wasted = patterns
+  const { patterns, bytes } = latest.memory;
+  if (!patterns.length) return showEmptyOverview();
+  const [mostWasted] = patterns
     .filter(group => isWasted(group) && group.unused_bytes > 0.1 * bytes)
-    .sort((a, b) => b.unused_bytes - a.unused_bytes)[0];
-  const group = wasted ?? patterns[0];
-  const unused = group.unused_bytes / group.bytes;
-  const isSingleKey = group.keys === 1;
-  showHeadline(
-    [
-      renderKeyName(groupTitle(group), 60),
-      bytes
-        ? ` fills ${is_estimate ? 'about ' : ''}${formatPercent(group.share)} of your data.`
-        : ` has ${formatKeyCount(group)}.`,
-    ],
-    [
-      isSingleKey
-        ? `This key ${describeExpiration(group)}`
-        : group.expiring_share > 0 && group.expiring_share < 0.95
-          ? `Of its ${formatKeyCount(group)}, ${describeExpiration(group)}`
-          : `Its ${formatKeyCount(group)} ${describeExpiration(group)}`,
-      unused > 0.05 && [
-        ', and ',
-        h(
-          `b.${wasted ? 'signal' : ''}`,
-          `${isSingleKey ? 'is' : `${formatPercent(unused)} are`} ${USAGE_LABELS[usage].unused}`,
-        ),
-      ],
-      '. ',
-      misses?.evicted_per_second > 0 &&
-        h(
-          'span.wide',
-          `Memory is full, so about ${formatCount(roundEstimate(misses.evicted_per_second), 'key')} are evicted per second.`,
-        ),
-    ],
+    .sort((a, b) => b.unused_bytes - a.unused_bytes);
+  const group = mostWasted ?? patterns[0];
+  const evictionRate = latest.activity?.misses?.evicted_per_second;
+  const advice = [
+    describeKeysOf(group),
+    renderUnusedShare(group, group === mostWasted),
+    '. ',
+    evictionRate > 0 && renderEvictionNote(evictionRate),
+  ];
+  showHeadline([renderKeyName(groupTitle(group), 60), describeShareOfData(group)], advice);
+}
+
+function renderSampleStatus(sampleMemory) {
+  const { keys, sampled_keys, is_estimate, is_growing, can_extend, age_s, receivedAt } =
+    latest.memory;
+  const total = formatCount(keys, 'key');
+  const basis = is_estimate
+    ? `Estimated from ${formatNumber(sampled_keys)} of ${total}`
+    : `Counted: ${total}`;
+  if (is_growing) return h('p', basis, ' so far …');
+  const age_ms = age_s * 1000 + Date.now() - receivedAt;
+  const age = formatCount(Math.floor(age_ms / 60_000), 'minute');
+  return h(
+    'p',
+    basis,
+    age_ms > 60_000 && h('span.wide', `, ${age} ago`),
+    '. ',
+    button('Refresh', () => sampleMemory({ again: true })),
+    can_extend && [' · ', button('Sample more', () => sampleMemory({ more: true }))],
   );
 }
 
 export function showLegend(sampleMemory) {
-  const {
-    patterns,
-    usage,
-    keys,
-    sampled_keys,
-    is_estimate,
-    is_growing,
-    can_extend,
-    age_s,
-    receivedAt,
-  } = latest.memory;
-  const age_ms = age_s * 1000 + Date.now() - receivedAt;
+  const { patterns, usage } = latest.memory;
+  const hasUnused = patterns.some(group => group.unused_bytes);
+  const hasSkewed = patterns.some(group => group.node);
+  const shardColors = primaries()
+    .slice(0, 8)
+    .map(node => h(`i.${shardColorClass(node.number)}`));
   updateChildren(
     $('legend'),
-    patterns.some(group => group.unused_bytes) &&
-      h('span', h('i.unread'), USAGE_LABELS[usage].unused),
+    hasUnused && h('span', h('i.unread'), USAGE_LABELS[usage].unused),
     patterns.some(isWasted) && h('span', h('i.unread.bad'), 'and never expires'),
-    patterns.some(group => group.node) &&
-      h(
-        'span',
-        primaries()
-          .slice(0, 8)
-          .map(node => h(`i.${shardColorClass(node.number)}`)),
-        'on one node',
-      ),
-    h(
-      'p',
-      is_estimate
-        ? `Estimated from ${formatNumber(sampled_keys)} of ${formatCount(keys, 'key')}`
-        : `Counted: ${formatCount(keys, 'key')}`,
-      is_growing
-        ? ' so far …'
-        : [
-            age_ms > 60_000 &&
-              h('span.wide', `, ${formatCount(Math.floor(age_ms / 60_000), 'minute')} ago`),
-            '. ',
-            button('Refresh', () => sampleMemory({ again: true })),
-            can_extend && [' · ', button('Sample more', () => sampleMemory({ more: true }))],
-          ],
-    ),
+    hasSkewed && h('span', shardColors, 'on one node'),
+    renderSampleStatus(sampleMemory),
   );
 }
 
@@ -139,28 +133,33 @@ function commonPrefix(keys) {
   const units = keys[0].key.slice(0, 1000).match(/\\x[0-9a-f]{2}|[^]/gu) ?? [];
   let prefix = '';
   for (const unit of units) {
-    if (
-      !keys.every(
-        ({ key }) =>
-          key.length > prefix.length + unit.length && key.startsWith(unit, prefix.length),
-      )
-    ) {
-      break;
-    }
+    const start = prefix.length;
+    const continues = ({ key }) => key.length > start + unit.length && key.startsWith(unit, start);
+    if (!keys.every(continues)) break;
     prefix += unit;
   }
   return prefix.length > VISIBLE_KEY_CHARS / 3 ? prefix : '';
 }
 
 function deleteButton(pattern) {
-  return (
-    /[^*]/.test(pattern) &&
-    h(
-      'div.tools',
-      h('span'),
-      button('Delete matching keys', () => deleteMatching(pattern), 'line'),
-    )
+  const matchesEverything = !/[^*]/.test(pattern);
+  if (matchesEverything) return null;
+  const action = button('Delete matching keys', () => deleteMatching(pattern), 'line');
+  return h('div.tools', h('span'), action);
+}
+
+function renderKeyRow({ key, node, bytes }, prefix, currentKey) {
+  const attributes = {
+    href: screenHref('key', key),
+    title: key.slice(0, 1000),
+    'aria-current': key === currentKey ? 'true' : null,
+  };
+  const name = h(
+    'span.cut',
+    prefix && h('span.soft', '…'),
+    renderKeyName(key.slice(prefix.length)),
   );
+  return h('a.row', attributes, nodeBadge(node), name, h('span.soft', formatSize(bytes)));
 }
 
 export function showKeyList(title, keys, currentKey, findMore) {
@@ -173,19 +172,7 @@ export function showKeyList(title, keys, currentKey, findMore) {
     list,
     h('header', h('h2', title), h('span.soft.small', 'largest first')),
     prefix && h('p.shared.soft.small', 'All start with ', renderKeyName(prefix)),
-    keys.map(each =>
-      h(
-        'a.row',
-        {
-          href: screenHref('key', each.key),
-          title: each.key.slice(0, 1000),
-          'aria-current': each.key === currentKey ? 'true' : null,
-        },
-        nodeBadge(each.node),
-        h('span.cut', prefix && h('span.soft', '…'), renderKeyName(each.key.slice(prefix.length))),
-        h('span.soft', formatSize(each.bytes)),
-      ),
-    ),
+    keys.map(each => renderKeyRow(each, prefix, currentKey)),
     findMore && button('Find more', findMore, 'line'),
   );
   list.scrollTop = scrollTop;
@@ -208,8 +195,9 @@ async function previewLargestKey(keys, isCurrent) {
 
 export function showAllKeys(isCurrent) {
   const { keys, bytes, largest } = latest.memory;
+  const verb = keys === 1 ? 'takes' : 'take';
   showHeadline(
-    `${capitalize(formatCount(keys, 'key'))} ${keys === 1 ? 'takes' : 'take'} ${formatSize(bytes)}.`,
+    `${capitalize(formatCount(keys, 'key'))} ${verb} ${formatSize(bytes)}.`,
     `With more than ${FEW_KEYS_MAX} keys, this becomes a map of your memory.`,
   );
   showKeyList('All keys', largest);
@@ -218,82 +206,76 @@ export function showAllKeys(isCurrent) {
 }
 
 function barChart(title, labels, shares, classNames = []) {
-  return h(
-    'section',
-    h('h2', title),
-    labels.map((label, i) =>
-      h(
-        'p.row',
-        h('span.soft', label),
-        percentBar(shares[i], classNames[i]),
-        h('span', shares[i] ? formatPercent(shares[i]) : h('span.soft', '–')),
-      ),
-    ),
-  );
+  function renderRow(label, i) {
+    const value = shares[i] ? formatPercent(shares[i]) : h('span.soft', '–');
+    const bar = percentBar(shares[i], classNames[i]);
+    return h('p.row', h('span.soft', label), bar, h('span', value));
+  }
+  return h('section', h('h2', title), labels.map(renderRow));
+}
+
+function ttlChart({ expiring_share, longest_lifetime_ms }, { ttls }) {
+  const subject = expiring_share === 1 ? 'All' : formatPercent(expiring_share);
+  const title = expiring_share
+    ? `${subject} expire within ${formatDuration(longest_lifetime_ms)}.`
+    : 'None of them expires.';
+  return barChart(title, ['within an hour', 'within a day', 'later', 'never'], ttls);
+}
+
+function usageChart(group, { uses }) {
+  const labels = USAGE_LABELS[latest.memory.usage];
+  const unusedIndex = latest.memory.usage === 'idle_s' ? 3 : 0;
+  const unusedShare = uses[unusedIndex];
+  const title = unusedShare ? `${formatPercent(unusedShare)} are ${labels.unused}.` : labels.title;
+  const stripes = isWasted(group) ? 'unread.bad' : 'unread';
+  return barChart(title, labels.classes, uses, { [unusedIndex]: stripes });
+}
+
+function sizeChart({ typical_bytes, size_bounds, sizes }) {
+  const labels = [...size_bounds.map(bound => `up to ${formatSize(bound)}`), 'larger'];
+  return barChart(`A typical key takes ${formatSize(typical_bytes)}.`, labels, sizes);
+}
+
+function nodeChart(group, { nodes }) {
+  const title = group.node
+    ? `Node ${group.node} has nearly all of them.`
+    : 'Distribution across nodes';
+  const labels = nodes.map(([n]) => `node ${n}`);
+  const shares = nodes.map(([, share]) => share);
+  const colors = nodes.map(([n]) => shardColorClass(n));
+  return barChart(title, labels, shares, colors);
+}
+
+function renderPatternAdvice(group) {
+  if (isWasted(group)) {
+    const label = USAGE_LABELS[latest.memory.usage].unused;
+    const waste = h('b.signal', `${formatSize(group.unused_bytes)} are ${label}`);
+    return ['They have no TTL, and ', waste, '.'];
+  }
+  const expiration = describeExpiration(group);
+  const needsSubject = /^(never|expire)/.test(expiration);
+  return needsSubject ? `They ${expiration}.` : `${capitalize(expiration)}.`;
 }
 
 export async function showPattern(group, isCurrent, searchFor) {
   const details = await callApi('pattern', { pattern: group.pattern });
-  const usage = USAGE_LABELS[latest.memory.usage];
   if (!isCurrent()) return;
   if (details.error) return showHeadline(formatError(details));
-  const about = latest.memory.is_estimate ? 'about ' : '';
-  const stripes = `unread.${isWasted(group) ? 'bad' : ''}`;
-  const unusedIndex = latest.memory.usage === 'idle_s' ? 3 : 0;
+  const { is_estimate } = latest.memory;
+  const size = `${is_estimate ? 'about ' : ''}${formatSize(group.bytes)}`;
+  const basis = is_estimate && ` Estimated from ${formatCount(group.sampled_keys, 'key')}.`;
   showHeadline(
-    [
-      renderKeyName(group.pattern, 60),
-      ` takes ${about}${formatSize(group.bytes)} in ${formatKeyCount(group)}.`,
-    ],
-    [
-      breadcrumbs(),
-      isWasted(group)
-        ? [
-            'They have no TTL, and ',
-            h('b.signal', `${formatSize(group.unused_bytes)} are ${usage.unused}`),
-            '.',
-          ]
-        : `${capitalize(describeExpiration(group)).replace(/^(Never|Expire)/, word => `They ${word.toLowerCase()}`)}.`,
-      about && ` Estimated from ${formatCount(group.sampled_keys, 'key')}.`,
-    ],
+    [renderKeyName(group.pattern, 60), ` takes ${size} in ${formatKeyCount(group)}.`],
+    [breadcrumbs(), renderPatternAdvice(group), basis],
   );
-  showKeyList(keyListTitle(), details.keys, null, about && searchFor);
-  setChildren(
-    $('detail'),
-    deleteButton(group.pattern),
-    h(
-      'div.charts',
-      barChart(
-        group.expiring_share
-          ? `${group.expiring_share === 1 ? 'All' : formatPercent(group.expiring_share)} expire within ${formatDuration(group.longest_lifetime_ms)}.`
-          : 'None of them expires.',
-        ['within an hour', 'within a day', 'later', 'never'],
-        details.ttls,
-      ),
-      details.uses.some(Boolean) &&
-        barChart(
-          details.uses[unusedIndex]
-            ? `${formatPercent(details.uses[unusedIndex])} are ${usage.unused}.`
-            : usage.title,
-          usage.classes,
-          details.uses,
-          { [unusedIndex]: stripes },
-        ),
-      group.bytes > 0 &&
-        barChart(
-          `A typical key takes ${formatSize(details.typical_bytes)}.`,
-          [...details.size_bounds.map(bound => `up to ${formatSize(bound)}`), 'larger'],
-          details.sizes,
-        ),
-      details.nodes.length > 1 &&
-        barChart(
-          group.node ? `Node ${group.node} has nearly all of them.` : 'Distribution across nodes',
-          details.nodes.map(([n]) => `node ${n}`),
-          details.nodes.map(([, share]) => share),
-          details.nodes.map(([n]) => shardColorClass(n)),
-        ),
-    ),
-  );
+  showKeyList(keyListTitle(), details.keys, null, is_estimate && searchFor);
+  const charts = [
+    ttlChart(group, details),
+    details.uses.some(Boolean) && usageChart(group, details),
+    group.bytes > 0 && sizeChart(details),
+    details.nodes.length > 1 && nodeChart(group, details),
+  ];
+  setChildren($('detail'), deleteButton(group.pattern), h('div.charts', charts));
   await previewLargestKey(details.keys, isCurrent);
 }
 
@@ -302,46 +284,35 @@ let lastSearch = {};
 export const searchContaining = key => lastSearch.keys?.has(key) && lastSearch;
 export const searchResults = () => [...lastSearch.keys.values()].sort((a, b) => b.bytes - a.bytes);
 
+function renderScanProgress(scannedCount, findMore) {
+  if (!findMore) return 'All keys were scanned.';
+  return [`Scanned about ${formatCount(scannedCount, 'key')}. `, button('Scan more', findMore)];
+}
+
 export async function showSearch(pattern, isCurrent, isContinuation = false) {
   if (!isContinuation) {
     showHeadline(['Searching for ', renderKeyName(pattern, 60), ' …'], breadcrumbs());
     const sampled = await callApi('pattern', { pattern });
     if (!isCurrent()) return;
-    lastSearch = {
-      pattern,
-      cursors: null,
-      scannedCount: 0,
-      keys: new Map(latest.memory?.is_estimate ? sampled.keys?.map(each => [each.key, each]) : []),
-    };
+    const knownKeys = latest.memory?.is_estimate ? (sampled.keys ?? []) : [];
+    const keys = new Map(knownKeys.map(each => [each.key, each]));
+    lastSearch = { pattern, cursors: null, scannedCount: 0, keys };
   }
   const search = lastSearch;
   const page = await callApi('search', { pattern, cursors: search.cursors });
   if (!isCurrent()) return;
   if (page.error) return showHeadline(formatError(page), breadcrumbs());
   for (const each of page.keys) search.keys.set(each.key, each);
-  Object.assign(search, {
-    cursors: page.cursors,
-    scannedCount: search.scannedCount + page.looked_at,
-  });
+  search.cursors = page.cursors;
+  search.scannedCount += page.looked_at;
+
   const keys = searchResults();
   const findMore = page.cursors && (() => showSearch(pattern, isCurrent, true));
   const suffix = findMore ? ' so far' : '';
-  updateChildren(
-    $('headline'),
-    renderKeyName(pattern, 60),
-    ` matches ${keys.length ? formatCount(keys.length, 'key') : 'nothing'}${suffix}.`,
-  );
-  setChildren(
-    $('advice'),
-    breadcrumbs(),
-    findMore
-      ? [
-          `Scanned about ${formatCount(search.scannedCount, 'key')}. `,
-          button('Scan more', findMore),
-        ]
-      : 'All keys were scanned.',
-    page.notes.map(note => h('span.signal', ` ${note}`)),
-  );
+  const count = keys.length ? formatCount(keys.length, 'key') : 'nothing';
+  const notes = page.notes.map(note => h('span.signal', ` ${note}`));
+  updateChildren($('headline'), renderKeyName(pattern, 60), ` matches ${count}${suffix}.`);
+  setChildren($('advice'), breadcrumbs(), renderScanProgress(search.scannedCount, findMore), notes);
   showKeyList(`Found${suffix}`, keys, null, findMore);
   setChildren($('detail'), (keys.length > 0 || findMore) && deleteButton(pattern));
   await previewLargestKey(keys, isCurrent);

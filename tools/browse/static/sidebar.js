@@ -33,97 +33,87 @@ const MULTIPLE_LABELS = {
   8: 'Eight times',
 };
 
-function showHotKeys({ keys, commands, note }) {
-  const [first] = keys;
-  if (first) {
-    updateChildren(
-      $('hottest'),
-      `One key gets ${formatPercent(first.share)} of ${nodeName(first.node)}'s requests.`,
-    );
-    return updateChildren(
-      $('hot'),
-      h(
-        'p',
-        `The hottest keys, by their share of ${isCluster() ? "their node's" : 'the'} recent requests (estimated).`,
-      ),
-      keys.map(({ key, share, node }) =>
-        h(
-          'a.row',
-          { href: screenHref('key', key) },
-          nodeBadge(node),
-          h('span.cut', renderKeyName(key)),
-          percentBar(share / first.share, shardColorClass(node)),
-          h('span', formatPercent(share)),
-        ),
-      ),
-    );
-  }
-  updateChildren(
-    $('hottest'),
-    commands.length
-      ? `${commands[0].command} is the busiest command.`
-      : note
-        ? 'No request data.'
-        : 'No hot keys.',
-  );
-  updateChildren(
-    $('hot'),
-    h(
-      'p',
-      note ?? 'No key gets a noticeable share of the requests.',
-      commands.length > 0 && ' Commands per second:',
-    ),
-    commands.map(({ command, per_second }) =>
-      h(
-        'p.row',
-        h('span.cut', renderKeyName(command)),
-        percentBar(per_second / commands[0].per_second),
-        h('span', formatNumber(roundEstimate(per_second))),
-      ),
-    ),
+function renderHotKey({ key, share, node }, topShare) {
+  return h(
+    'a.row',
+    { href: screenHref('key', key) },
+    nodeBadge(node),
+    h('span.cut', renderKeyName(key)),
+    percentBar(share / topShare, shardColorClass(node)),
+    h('span', formatPercent(share)),
   );
 }
 
+function renderBusyCommand({ command, per_second }, topRate) {
+  return h(
+    'p.row',
+    h('span.cut', renderKeyName(command)),
+    percentBar(per_second / topRate),
+    h('span', formatNumber(roundEstimate(per_second))),
+  );
+}
+
+function hotKeysHeadline({ keys, commands, note }) {
+  const [first] = keys;
+  if (first) {
+    return `One key gets ${formatPercent(first.share)} of ${nodeName(first.node)}'s requests.`;
+  }
+  if (commands.length) return `${commands[0].command} is the busiest command.`;
+  return note ? 'No request data.' : 'No hot keys.';
+}
+
+function renderHotKeys({ keys, commands, note }) {
+  if (keys.length) {
+    const whose = isCluster() ? "their node's" : 'the';
+    return [
+      h('p', `The hottest keys, by their share of ${whose} recent requests (estimated).`),
+      keys.map(each => renderHotKey(each, keys[0].share)),
+    ];
+  }
+  const explanation = note ?? 'No key gets a noticeable share of the requests.';
+  return [
+    h('p', explanation, commands.length > 0 && ' Commands per second:'),
+    commands.map(each => renderBusyCommand(each, commands[0].per_second)),
+  ];
+}
+
+function showHotKeys(hot) {
+  updateChildren($('hottest'), hotKeysHeadline(hot));
+  updateChildren($('hot'), renderHotKeys(hot));
+}
+
+function renderDuration(ms) {
+  const selector = ms >= SLOW_COMMAND_MS ? 'span.signal' : 'span';
+  return h(selector, `${formatNumber(roundForDisplay(ms))}\u00a0ms`);
+}
+
+function renderSlowCommand({ command, key, node, count, ms }) {
+  const cells = [
+    nodeBadge(node),
+    h('span.cut', renderKeyName(`${command} ${key ?? ''}`)),
+    count > 1 && h('span.soft.small', `${count}×`),
+    renderDuration(ms),
+  ];
+  return key === null ? h('p.row', cells) : h('a.row', { href: screenHref('key', key) }, cells);
+}
+
+function slowCommandsHeadline(slowest, note) {
+  if (!slowest) return note ? 'The slow log is unavailable.' : 'No slow commands.';
+  const { command, node, ms } = slowest;
+  return [`${command} blocked ${nodeName(node)} for `, renderDuration(ms), '.'];
+}
+
 function showSlowCommands({ commands, internal_ms, note }) {
-  const [first] = commands;
-  const renderDuration = each =>
-    h(
-      `span.${each.ms >= SLOW_COMMAND_MS ? 'signal' : ''}`,
-      `${formatNumber(roundForDisplay(each.ms))}\u00a0ms`,
-    );
-  updateChildren(
-    $('slowest'),
-    first
-      ? [`${first.command} blocked ${nodeName(first.node)} for `, renderDuration(first), '.']
-      : note
-        ? 'The slow log is unavailable.'
-        : 'No slow commands.',
-  );
-  updateChildren(
-    $('slow'),
-    h(
-      'p',
-      note ??
-        (first
-          ? 'The slowest commands of the last 15 minutes.'
-          : 'No client sent a slow command in the last 15 minutes.'),
-      internal_ms > 0 && [
-        ' Internal commands, such as those between nodes, took up to ',
-        renderDuration({ ms: internal_ms }),
-        '.',
-      ],
-    ),
-    commands.map(each =>
-      h(
-        each.key === null ? 'p.row' : 'a.row',
-        { href: each.key === null ? null : screenHref('key', each.key) },
-        nodeBadge(each.node),
-        h('span.cut', renderKeyName(`${each.command} ${each.key ?? ''}`)),
-        each.count > 1 && h('span.soft.small', `${each.count}×`),
-        renderDuration(each),
-      ),
-    ),
-  );
+  const summary = commands.length
+    ? 'The slowest commands of the last 15 minutes.'
+    : 'No client sent a slow command in the last 15 minutes.';
+  const internalNote = internal_ms > 0 && [
+    ' Internal commands, such as those between nodes, took up to ',
+    renderDuration(internal_ms),
+    '.',
+  ];
+  updateChildren($('slowest'), slowCommandsHeadline(commands[0], note));
+  updateChildren($('slow'), h('p', note ?? summary, internalNote), commands.map(renderSlowCommand));
 }
 
 // The selected point on the curve, as a multiple of the current memory.
@@ -147,103 +137,123 @@ function describeMissRatio({ curve, ratio, evicted_keys, limit_bytes }) {
     : `${prefix} raise misses to ${formatPercent(predictedRatio)} of all reads.`;
 }
 
-function showMissRatioCurve() {
-  const { misses } = latest.activity;
-  const { curve, curve_bytes, ratio, note, evicted_per_second } = misses;
-  updateChildren($('more'), describeMissRatio(misses));
-  updateChildren(
-    $('misses'),
-    curve
-      ? 'Estimated miss ratio by memory size.'
-      : [
-          ratio != null && `${formatPercent(ratio)} of all reads were misses. `,
-          evicted_per_second > 0 &&
-            `About ${formatCount(roundEstimate(evicted_per_second), 'key')} are evicted per second. `,
-          note,
-        ],
-  );
-  $('curve').toggleAttribute('hidden', !curve);
-  if (!curve) return;
-  const last = curve.length - 1;
-  const top = Math.max(0.01, ...curve.map(([, share]) => share));
-  const x = i => 6 + (i * 312) / Math.max(1, last);
-  const y = share => 176 - (share / top) * 150;
-  const line = curve.map(([, share], i) => `${i ? 'L' : 'M'}${x(i)} ${y(share)}`).join('');
-  populateElement(
-    $('curve'),
-    [],
-    [
-      {
-        'aria-valuemin': curve[0][0],
-        'aria-valuemax': curve[last][0],
-        'aria-valuenow': selectedMultiple,
-        'aria-valuetext': $('more').textContent,
-      },
-      svg('path', { d: `${line}V176H6z`, fill: 'var(--faint)' }),
-      svg('path', { d: 'M6 176H318', stroke: 'var(--soft)' }),
-      svg('path', {
-        d: line,
-        fill: 'none',
-        stroke: 'var(--ink)',
-        'stroke-width': 2,
-        'stroke-linejoin': 'round',
-        'stroke-linecap': 'round',
-      }),
-      curve.map(([multiple, share], i) => {
-        const isCurrent = multiple === 1;
-        const isMarked = isCurrent || multiple === selectedMultiple;
-        const anchor = i === 0 ? 'start' : i === last ? 'end' : 'middle';
-        const className = isMarked ? 'strong' : null;
-        return [
-          isMarked &&
-            svg('path', {
-              d: `M${x(i)} ${y(share)}V176`,
-              stroke: 'var(--soft)',
-              'stroke-dasharray': isCurrent ? null : '2 3',
-            }),
-          isMarked &&
-            svg('circle', {
-              cx: x(i),
-              cy: y(share),
-              r: isCurrent ? 6 : 5,
-              fill: isCurrent ? 'var(--ink)' : 'var(--paper)',
-              stroke: 'var(--ink)',
-              'stroke-width': 2,
-            }),
-          svg(
-            'text',
-            {
-              x: x(i) - (i % last ? 6 : 0),
-              y: y(share) - 13,
-              'text-anchor': i === last ? 'end' : 'start',
-              class: className,
-            },
-            `${roundForDisplay(share * 100)}%`,
-            isCurrent && ' now',
-          ),
-          svg(
-            'text',
-            { x: x(i), y: 195, 'text-anchor': anchor, class: className },
-            formatSize(curve_bytes * multiple),
-          ),
-        ];
-      }),
-    ],
-  );
+function describeMisses({ curve, ratio, note, evicted_per_second }) {
+  if (curve) return 'Estimated miss ratio by memory size.';
+  return [
+    ratio != null && `${formatPercent(ratio)} of all reads were misses. `,
+    evicted_per_second > 0 &&
+      `About ${formatCount(roundEstimate(evicted_per_second), 'key')} are evicted per second. `,
+    note,
+  ];
 }
 
-function selectCurvePoint(indexOf) {
+// Return the points of the curve, with their coordinates in the chart.
+function curvePoints({ curve, curve_bytes }) {
+  const last = curve.length - 1;
+  const topShare = Math.max(0.01, ...curve.map(([, share]) => share));
+  return curve.map(([multiple, share], i) => ({
+    multiple,
+    share,
+    bytes: curve_bytes * multiple,
+    x: 6 + (i * 312) / Math.max(1, last),
+    y: 176 - (share / topShare) * 150,
+    isFirst: i === 0,
+    isLast: i === last,
+  }));
+}
+
+function renderCurveLine(points) {
+  const line = `M${points.map(({ x, y }) => `${x} ${y}`).join('L')}`;
+  const area = svg('path', { d: `${line}V176H6z`, fill: 'var(--faint)' });
+  const axis = svg('path', { d: 'M6 176H318', stroke: 'var(--soft)' });
+  const stroke = svg('path', {
+    d: line,
+    fill: 'none',
+    stroke: 'var(--ink)',
+    'stroke-width': 2,
+    'stroke-linejoin': 'round',
+    'stroke-linecap': 'round',
+  });
+  return [area, axis, stroke];
+}
+
+function renderCurveMarker({ x, y }, isCurrent) {
+  const stem = svg('path', {
+    d: `M${x} ${y}V176`,
+    stroke: 'var(--soft)',
+    'stroke-dasharray': isCurrent ? null : '2 3',
+  });
+  const dot = svg('circle', {
+    cx: x,
+    cy: y,
+    r: isCurrent ? 6 : 5,
+    fill: isCurrent ? 'var(--ink)' : 'var(--paper)',
+    stroke: 'var(--ink)',
+    'stroke-width': 2,
+  });
+  return [stem, dot];
+}
+
+function sizeLabelAnchor({ isFirst, isLast }) {
+  if (isFirst) return 'start';
+  return isLast ? 'end' : 'middle';
+}
+
+function renderCurvePoint(point) {
+  const { multiple, share, bytes, x, y, isFirst, isLast } = point;
+  const isCurrent = multiple === 1;
+  const isMarked = isCurrent || multiple === selectedMultiple;
+  const className = isMarked ? 'strong' : null;
+  const ratioAttributes = {
+    x: isFirst || isLast ? x : x - 6,
+    y: y - 13,
+    'text-anchor': isLast ? 'end' : 'start',
+    class: className,
+  };
+  const sizeAttributes = { x, y: 195, 'text-anchor': sizeLabelAnchor(point), class: className };
+  return [
+    isMarked && renderCurveMarker(point, isCurrent),
+    svg('text', ratioAttributes, `${roundForDisplay(share * 100)}%`, isCurrent && ' now'),
+    svg('text', sizeAttributes, formatSize(bytes)),
+  ];
+}
+
+function showMissRatioCurve() {
+  const { misses } = latest.activity;
+  updateChildren($('more'), describeMissRatio(misses));
+  updateChildren($('misses'), describeMisses(misses));
+  $('curve').toggleAttribute('hidden', !misses.curve);
+  if (!misses.curve) return;
+  const points = curvePoints(misses);
+  const slider = {
+    'aria-valuemin': points[0].multiple,
+    'aria-valuemax': points.at(-1).multiple,
+    'aria-valuenow': selectedMultiple,
+    'aria-valuetext': $('more').textContent,
+  };
+  populateElement($('curve'), [], [slider, renderCurveLine(points), points.map(renderCurvePoint)]);
+}
+
+function selectCurvePoint(index) {
   const { curve } = latest.activity.misses;
-  const index = curve.findIndex(([multiple]) => multiple === selectedMultiple);
-  [selectedMultiple] =
-    curve[Math.max(0, Math.min(curve.length - 1, indexOf(index, curve.length - 1)))];
+  [selectedMultiple] = curve[Math.max(0, Math.min(curve.length - 1, index))];
   showMissRatioCurve();
 }
 
-$('curve').onpointermove = $('curve').onpointerdown = event =>
-  selectCurvePoint((_, last) => Math.round((event.offsetX / $('curve').clientWidth) * last));
-$('curve').onkeydown = event =>
-  selectCurvePoint(index => index + (event.key === 'ArrowRight') - (event.key === 'ArrowLeft'));
+$('curve').onpointermove = selectPointAtPointer;
+$('curve').onpointerdown = selectPointAtPointer;
+
+function selectPointAtPointer(event) {
+  const last = latest.activity.misses.curve.length - 1;
+  selectCurvePoint(Math.round((event.offsetX / $('curve').clientWidth) * last));
+}
+
+$('curve').onkeydown = event => {
+  const { curve } = latest.activity.misses;
+  const index = curve.findIndex(([multiple]) => multiple === selectedMultiple);
+  const step = (event.key === 'ArrowRight') - (event.key === 'ArrowLeft');
+  selectCurvePoint(index + step);
+};
 
 const PLAN_STATE_LABELS = {
   done: '',
@@ -254,40 +264,29 @@ const PLAN_STATE_LABELS = {
   blocked: 'Manual action is required.',
 };
 
+function describeShape({ shards, replicas }) {
+  if (shards === null) return 'No shape is set.';
+  const suffix = shards > 1 ? ' each' : '';
+  return `${formatCount(shards, 'shard')} with ${formatCount(replicas, 'replica')}${suffix}.`;
+}
+
+function renderPlanState({ state, warnings }) {
+  const warningCount = warnings.length > 0 && `${formatCount(warnings.length, 'warning')}.`;
+  return h(state === 'working' ? 'span' : 'span.signal', PLAN_STATE_LABELS[state] || warningCount);
+}
+
+function renderZone([zone, nodeNumbers]) {
+  return h('p.row', h('span.cut', zone), h('span.dots', nodeNumbers.map(nodeBadge)));
+}
+
 // Only a self-managing cluster has a plan.
 function showPlan(plan) {
   $('planned').hidden = !plan;
   if (!plan) return;
-  const { shards, replicas, state, reason, warnings, zones } = plan;
-  const shape =
-    shards === null
-      ? 'No shape is set.'
-      : `${formatCount(shards, 'shard')} with ${formatCount(replicas, 'replica')}${shards > 1 ? ' each' : ''}.`;
-  updateChildren(
-    $('shape'),
-    capitalize(shape),
-    ' ',
-    h(
-      `span.${state === 'working' ? '' : 'signal'}`,
-      PLAN_STATE_LABELS[state] ||
-        (warnings.length > 0 && `${formatCount(warnings.length, 'warning')}.`),
-    ),
-  );
-  updateChildren(
-    $('plan'),
-    h('p', `Status: ${reason}.`),
-    warnings.map(text => h('p', h('span.signal', `Warning: ${text}.`))),
-    Object.entries(zones).map(([zone, numbers]) =>
-      h(
-        'p.row',
-        h('span.cut', zone),
-        h(
-          'span.dots',
-          numbers.map(each => nodeBadge(each)),
-        ),
-      ),
-    ),
-  );
+  const warnings = plan.warnings.map(text => h('p', h('span.signal', `Warning: ${text}.`)));
+  const zones = Object.entries(plan.zones).map(renderZone);
+  updateChildren($('shape'), capitalize(describeShape(plan)), ' ', renderPlanState(plan));
+  updateChildren($('plan'), h('p', `Status: ${plan.reason}.`), warnings, zones);
 }
 
 export function showSidebar() {

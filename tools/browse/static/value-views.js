@@ -31,28 +31,20 @@ export const TYPES = {
 
 // Escape characters that are invisible or change the text direction.
 function escapeInvisible(text) {
-  return text.replace(/[\p{Cc}\p{Cf}]/gu, each =>
-    each
-      .split('')
-      .map(unit => `\\u${unit.charCodeAt(0).toString(16).padStart(4, '0')}`)
-      .join(''),
-  );
+  const escapeUnit = unit => `\\u${hex(unit.charCodeAt(0), 4)}`;
+  return text.replace(/[\p{Cc}\p{Cf}]/gu, char => char.split('').map(escapeUnit).join(''));
 }
 
 const isLeaf = value => typeof value !== 'object' || !value;
 
 function formatLeaf(value) {
-  return typeof value === 'string'
-    ? escapeInvisible(JSON.stringify(truncate(value, 10_000)))
-    : String(value);
+  if (typeof value !== 'string') return String(value);
+  return escapeInvisible(JSON.stringify(truncate(value, 10_000)));
 }
 
 export function toJson(value, indent) {
-  return JSON.stringify(
-    value,
-    (_, each) => (typeof each === 'bigint' ? JSON.rawJSON(String(each)) : each),
-    indent,
-  );
+  const keepBigInt = (_, each) => (typeof each === 'bigint' ? JSON.rawJSON(String(each)) : each);
+  return JSON.stringify(value, keepBigInt, indent);
 }
 
 function renderInline(value) {
@@ -87,18 +79,12 @@ function renderTree(value, label, depth = 0) {
   );
   const children = [];
   function renderNextBatch() {
-    children.push(
-      ...entries
-        .slice(children.length, children.length + TREE_BATCH_SIZE)
-        .map(([field, each]) => renderTree(each, isList ? null : field, depth + 1)),
-    );
-    setChildren(
-      details,
-      summary,
-      children,
-      children.length < entries.length && h('div', button('Show more', renderNextBatch)),
-      h('span', end),
-    );
+    const batch = entries.slice(children.length, children.length + TREE_BATCH_SIZE);
+    for (const [field, each] of batch) {
+      children.push(renderTree(each, isList ? null : field, depth + 1));
+    }
+    const more = children.length < entries.length && h('div', button('Show more', renderNextBatch));
+    setChildren(details, summary, children, more, h('span', end));
   }
   details.open = !depth || (depth < 2 && entries.length < 13);
   if (details.open) renderNextBatch();
@@ -106,98 +92,75 @@ function renderTree(value, label, depth = 0) {
 }
 
 function bytesOf(text) {
-  return text
-    .split(/(\\x[0-9a-f]{2})/)
-    .flatMap((part, i) =>
-      i % 2 ? parseInt(part.slice(2), 16) : [...new TextEncoder().encode(part)],
-    );
+  // Every second part is an escape.
+  const parts = text.split(/(\\x[0-9a-f]{2})/);
+  return parts.flatMap((part, i) =>
+    i % 2 ? parseInt(part.slice(2), 16) : [...new TextEncoder().encode(part)],
+  );
 }
 
 const hex = (n, width) => n.toString(16).padStart(width, '0');
 
+function renderHexLine(bytes, offset) {
+  const digits = bytes.map(byte => hex(byte, 2)).join(' ');
+  const letters = bytes.map(byte => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : '·'));
+  return [
+    h('span.soft', hex(offset, 4)),
+    `  ${digits.padEnd(47)}  `,
+    h('span.soft', letters.join('')),
+    '\n',
+  ];
+}
+
 function renderHexDump({ text, start }) {
   const bytes = bytesOf(text);
+  const lines = [];
+  for (let offset = 0; offset < bytes.length; offset += 16) {
+    lines.push(renderHexLine(bytes.slice(offset, offset + 16), start + offset));
+  }
+  return h('pre', lines);
+}
+
+// A stream's IDs are usually times, but clients can also choose small numbers.
+function timestampOf(type, id) {
+  const hasTimes = type === 'stream' || type === 'TSDB-TYPE';
+  return hasTimes && parseInt(id) > 1e11 && formatTimestamp(parseInt(id));
+}
+
+function renderCell(type, row, i) {
+  if (row.pickle && i === row.cells.length - 1) {
+    return h('td', h('span.soft', 'pickle: '), escapeInvisible(row.pickle));
+  }
+  const text = row.cells[i];
+  const isLabel = i === 0 && TYPES[type].columns.length > 1 && type !== 'zset';
+  const time = i === 0 && timestampOf(type, text);
+  const isTruncated = row.lengths?.[i] > bytesOf(text).length;
   return h(
-    'pre',
-    Array.from({ length: Math.ceil(bytes.length / 16) }, (_, i) => {
-      const row = bytes.slice(i * 16, i * 16 + 16);
-      const letters = row
-        .map(byte => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : '·'))
-        .join('');
-      return [
-        h('span.soft', hex(start + i * 16, 4)),
-        `  ${row
-          .map(byte => hex(byte, 2))
-          .join(' ')
-          .padEnd(47)}  `,
-        h('span.soft', letters),
-        '\n',
-      ];
-    }),
+    `td.${isLabel ? 'label' : ''}.${time ? 'timed' : ''}`,
+    text,
+    time && h('div.small', time),
+    isTruncated && h('span.soft', ` … cut, of ${formatSize(row.lengths[i])}`),
   );
 }
 
-function renderRows(keyInfo, actionsOf) {
-  const { columns } = TYPES[keyInfo.type];
-  const hasLabel = columns.length > 1 && keyInfo.type !== 'zset';
-  // A stream's IDs are usually times, but clients can also choose small numbers.
-  const timeOf = text =>
-    (keyInfo.type === 'stream' || keyInfo.type === 'TSDB-TYPE') &&
-    parseInt(text) > 1e11 &&
-    formatTimestamp(parseInt(text));
-  const cell = (row, text, i) =>
-    row.pickle && i === row.cells.length - 1
-      ? h('td', h('span.soft', 'pickle: '), escapeInvisible(row.pickle))
-      : h(
-          `td.${hasLabel && !i ? 'label' : ''}.${!i && timeOf(text) ? 'timed' : ''}`,
-          text,
-          !i && timeOf(text) && h('div.small', timeOf(text)),
-          row.lengths?.[i] > bytesOf(text).length &&
-            h('span.soft', ` … cut, of ${formatSize(row.lengths[i])}`),
-        );
-  return h(
-    'table',
-    h(
-      'thead',
-      h(
-        'tr',
-        columns.map(each => h('th', each)),
-        actionsOf && h('th', h('span.unseen', 'actions')),
-      ),
-    ),
-    h(
-      'tbody',
-      keyInfo.rows.map(row =>
-        h(
-          'tr',
-          row.cells.map((text, i) => cell(row, text, i)),
-          actionsOf && h('td', actionsOf(row)),
-        ),
-      ),
-    ),
-  );
+function renderRows({ type, rows }, actionsOf) {
+  function renderRow(row) {
+    const cells = row.cells.map((_, i) => renderCell(type, row, i));
+    return h('tr', cells, actionsOf && h('td', actionsOf(row)));
+  }
+  const headings = TYPES[type].columns.map(column => h('th', column));
+  const actionsHeading = actionsOf && h('th', h('span.unseen', 'actions'));
+  const head = h('thead', h('tr', headings, actionsHeading));
+  return h('table', head, h('tbody', rows.map(renderRow)));
 }
 
 function renderTable(columns, rows) {
-  return h(
-    'table',
-    h(
-      'thead',
-      h(
-        'tr',
-        columns.map(each => h('th', each)),
-      ),
-    ),
-    h(
-      'tbody',
-      rows.map(row =>
-        h(
-          'tr',
-          row.map(each => h('td', String(each ?? '–'))),
-        ),
-      ),
-    ),
-  );
+  function renderRow(row) {
+    const cells = row.map(value => h('td', String(value ?? '–')));
+    return h('tr', cells);
+  }
+  const headings = columns.map(column => h('th', column));
+  return h('table', h('thead', h('tr', headings)), h('tbody', rows.map(renderRow)));
 }
 
 const formatIdleTime = ms => (ms < 1000 ? `${ms} ms` : formatDuration(Number(ms)));
@@ -206,71 +169,69 @@ function truncationNote(rows, total) {
   return rows.length < total ? ` (${rows.length} of ${formatNumber(total)})` : '';
 }
 
-function renderConsumerGroups({ groups, group_count }) {
-  return [
-    h(
-      'p',
-      group_count
-        ? `${formatCount(group_count, 'consumer group').replace('one', 'One')}${groups.length < group_count ? `, of which ${groups.length} are shown` : ''}.`
-        : 'This stream has no consumer groups.',
-    ),
-    groups.map(
-      ({ name, consumers, consumer_count, pending, pending_count, last_delivered_id, lag }) => [
-        h(
-          'p.group',
-          h('b', name),
-          h(
-            'span.soft',
-            ` ${formatNumber(pending_count)} pending, ${lag == null ? 'lag unknown' : `${formatNumber(lag)} not yet delivered`}, last delivered ID ${last_delivered_id}`,
-          ),
-        ),
-        consumers.length > 0 &&
-          renderTable(
-            [`consumer${truncationNote(consumers, consumer_count)}`, 'pending', 'idle'],
-            consumers.map(([consumer, count, ms]) => [consumer, count, formatIdleTime(ms)]),
-          ),
-        pending.length > 0 &&
-          renderTable(
-            [
-              `pending entry${truncationNote(pending, pending_count)}`,
-              'consumer',
-              'idle',
-              'deliveries',
-            ],
-            pending.map(([id, consumer, ms, count]) => [id, consumer, formatIdleTime(ms), count]),
-          ),
-      ],
-    ),
+function renderConsumers({ consumers, consumer_count }) {
+  const columns = [`consumer${truncationNote(consumers, consumer_count)}`, 'pending', 'idle'];
+  const rows = consumers.map(([consumer, count, ms]) => [consumer, count, formatIdleTime(ms)]);
+  return renderTable(columns, rows);
+}
+
+function renderPendingEntries({ pending, pending_count }) {
+  const title = `pending entry${truncationNote(pending, pending_count)}`;
+  const rows = pending.map(([id, consumer, ms, count]) => [
+    id,
+    consumer,
+    formatIdleTime(ms),
+    count,
+  ]);
+  return renderTable([title, 'consumer', 'idle', 'deliveries'], rows);
+}
+
+function renderConsumerGroup(group) {
+  const facts = [
+    `${formatNumber(group.pending_count)} pending`,
+    group.lag == null ? 'lag unknown' : `${formatNumber(group.lag)} not yet delivered`,
+    `last delivered ID ${group.last_delivered_id}`,
   ];
+  return [
+    h('p.group', h('b', group.name), h('span.soft', ` ${facts.join(', ')}`)),
+    group.consumers.length > 0 && renderConsumers(group),
+    group.pending.length > 0 && renderPendingEntries(group),
+  ];
+}
+
+function renderConsumerGroups({ groups, group_count }) {
+  if (!group_count) return h('p', 'This stream has no consumer groups.');
+  const total = formatCount(group_count, 'consumer group').replace('one', 'One');
+  const shown = groups.length < group_count ? `, of which ${groups.length} are shown` : '';
+  return [h('p', `${total}${shown}.`), groups.map(renderConsumerGroup)];
+}
+
+function renderProperties({ properties }) {
+  const rows = properties.map(([name, value]) => [name, value === '' ? null : value]);
+  return renderTable(['property', 'value'], rows);
 }
 
 // Return the available views of a value by tab name, starting with the default. `actionsOf` returns
 // the buttons for a row.
 export function viewsOf(keyInfo, actionsOf) {
-  return Object.fromEntries(
-    [
-      'decoded' in keyInfo && ['Decoded', () => h('div.tree', renderTree(keyInfo.decoded))],
-      keyInfo.opcodes && ['Opcodes', () => h('pre', keyInfo.opcodes)],
-      keyInfo.rows && ['Data', () => renderRows(keyInfo, actionsOf)],
-      keyInfo.groups && [
-        `Consumer groups (${formatNumber(keyInfo.group_count)})`,
-        () => renderConsumerGroups(keyInfo),
-      ],
-      keyInfo.properties && [
-        'Properties',
-        () =>
-          renderTable(
-            ['property', 'value'],
-            keyInfo.properties.map(([field, each]) => [field, each === '' ? null : each]),
-          ),
-      ],
-      'text' in keyInfo &&
-        !(keyInfo.type === 'ReJSON-RL' && 'decoded' in keyInfo) &&
-        (keyInfo.is_binary
-          ? ['Bytes', () => renderHexDump(keyInfo)]
-          : ['Text', () => h('pre.text', keyInfo.text)]),
-    ].filter(Boolean),
-  );
+  const views = {};
+  if ('decoded' in keyInfo) views.Decoded = () => h('div.tree', renderTree(keyInfo.decoded));
+  if (keyInfo.opcodes) views.Opcodes = () => h('pre', keyInfo.opcodes);
+  if (keyInfo.rows) views.Data = () => renderRows(keyInfo, actionsOf);
+  if (keyInfo.groups) {
+    const tab = `Consumer groups (${formatNumber(keyInfo.group_count)})`;
+    views[tab] = () => renderConsumerGroups(keyInfo);
+  }
+  if (keyInfo.properties) views.Properties = () => renderProperties(keyInfo);
+  const isDecodedDocument = keyInfo.type === 'ReJSON-RL' && 'decoded' in keyInfo;
+  if ('text' in keyInfo && !isDecodedDocument) {
+    if (keyInfo.is_binary) {
+      views.Bytes = () => renderHexDump(keyInfo);
+    } else {
+      views.Text = () => h('pre.text', keyInfo.text);
+    }
+  }
+  return views;
 }
 
 export function renderView(view) {
@@ -280,21 +241,23 @@ export function renderView(view) {
 export const renderPreview = keyInfo => renderView(Object.values(viewsOf(keyInfo))[0]);
 export const isPaged = tab => ['Data', 'Bytes', 'Text'].includes(tab);
 
+function describeDecoding(format) {
+  if (format === 'pickle') {
+    return 'This pickle was disassembled, not loaded, so none of its code has run. ';
+  }
+  return format && `Decoded from ${format}. `;
+}
+
 // Describe which part of the value is displayed.
 export function describeVisibleRange(keyInfo, isFirstPage, tab) {
-  if (!isPaged(tab)) {
-    return keyInfo.format === 'pickle'
-      ? 'This pickle was disassembled, not loaded, so none of its code has run. '
-      : keyInfo.format && `Decoded from ${keyInfo.format}. `;
+  const { type, format, rows, length, start, end, next } = keyInfo;
+  if (!isPaged(tab)) return describeDecoding(format);
+  if (rows) {
+    const isComplete = isFirstPage && !next && rows.length >= length;
+    if (isComplete) return `All ${formatCount(length, TYPES[type].unit)}. `;
+    return `${formatNumber(rows.length)} of ${formatNumber(length)}. `;
   }
-  if (keyInfo.rows) {
-    return isFirstPage && !keyInfo.next && keyInfo.rows.length >= keyInfo.length
-      ? `All ${formatCount(keyInfo.length, TYPES[keyInfo.type].unit)}. `
-      : `${formatNumber(keyInfo.rows.length)} of ${formatNumber(keyInfo.length)}. `;
-  }
-  return (
-    'start' in keyInfo &&
-    (keyInfo.start > 0 || keyInfo.next) &&
-    `Bytes ${formatNumber(keyInfo.start)} to ${formatNumber(keyInfo.end)} of ${formatNumber(keyInfo.length)}. `
-  );
+  const isPartial = 'start' in keyInfo && (start > 0 || next);
+  if (!isPartial) return null;
+  return `Bytes ${formatNumber(start)} to ${formatNumber(end)} of ${formatNumber(length)}. `;
 }
