@@ -121,7 +121,8 @@ let selectedMultiple = 2;
 
 function describeMissRatio({ curve, ratio, evicted_keys, limit_bytes }) {
   if (evicted_keys === 0 && (!curve || selectedMultiple > 1)) {
-    return `More memory would not help: ${limit_bytes ? 'nothing is evicted' : 'there is no limit'}.`;
+    const reason = limit_bytes ? 'nothing is evicted' : 'there is no limit';
+    return `More memory would not help: ${reason}.`;
   }
   const predictedRatio = curve?.find(([multiple]) => multiple === selectedMultiple)?.[1];
   if (ratio == null) {
@@ -130,7 +131,8 @@ function describeMissRatio({ curve, ratio, evicted_keys, limit_bytes }) {
   if (predictedRatio == null || selectedMultiple === 1) {
     return `With the current memory, ${formatPercent(ratio)} of all reads miss.`;
   }
-  const prefix = `${MULTIPLE_LABELS[selectedMultiple] ?? `${selectedMultiple} times`} the memory would`;
+  const multipleLabel = MULTIPLE_LABELS[selectedMultiple] ?? `${selectedMultiple} times`;
+  const prefix = `${multipleLabel} the memory would`;
   if (Math.abs(predictedRatio - ratio) < 0.005) return `${prefix} barely change the miss ratio.`;
   return predictedRatio < ratio
     ? `${prefix} cut misses by ${formatPercent(1 - predictedRatio / ratio)}.`

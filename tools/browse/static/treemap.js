@@ -25,7 +25,10 @@ export function describeExpiration(group) {
   if (group.expiring_share < 0.95) {
     return group.expiring_share < 0.5 ? 'most never expire' : 'some never expire';
   }
-  return `${group.keys === 1 ? 'expires' : 'expire'} within ${formatDuration(group.longest_lifetime_ms)}`;
+  return (
+    `${group.keys === 1 ? 'expires' : 'expire'} within ` +
+    `${formatDuration(group.longest_lifetime_ms)}`
+  );
 }
 
 // Return the most distinctive part of a name, for tiles that are too small for the full name.

@@ -8,10 +8,12 @@ import {
   ease,
   icon,
   lerp,
+  line,
   polarPoint,
   shardFill,
   shardLine,
-  shardOutline,
+  shardStyle,
+  stroke,
   text,
 } from './svg.js';
 
@@ -34,16 +36,14 @@ export const candidatesOf = state => [...state.nodes.values()].filter(node => no
 export function paintElection(state, view, layout) {
   const candidates = candidatesOf(state);
   if (candidates.length) {
-    return candidates
-      .map(node => drawVoteRequest(node, view, layout) + drawVotes(state, node, view, layout))
-      .join('');
+    const draw = node => drawVoteRequest(node, view, layout) + drawVotes(state, node, view, layout);
+    return candidates.map(draw).join('');
   }
   const suspect = suspectedPrimary(state, view);
-  return suspect
-    ? suspect.failureReports
-        .map(report => drawFailureReport(suspect, report, view, layout))
-        .join('')
-    : '';
+  if (!suspect) return '';
+  return suspect.failureReports
+    .map(report => drawFailureReport(suspect, report, view, layout))
+    .join('');
 }
 
 // Return the position of a report or vote between its sender's slots and `center`.
@@ -59,78 +59,55 @@ function messagePosition({ by, t }, center, stopDistance, count, view, layout) {
 }
 
 function drawFailureReport(node, report, view, layout) {
-  const { from, p, r } = messagePosition(
-    report,
-    layout,
-    layout.nodeRadius * 2.05,
-    node.failureReports.length,
-    view,
-    layout,
-  );
-  const background = node.failedAt ? 'var(--signal)' : 'var(--paper)';
-  return (
-    `<path d="M${coord(from.x)} ${coord(from.y)}L${coord(p.x)} ${coord(p.y)}" stroke="var(--signal)" stroke-width="3" stroke-dasharray="4 6"/>` +
-    circle(p, r, `fill="${background}" stroke="var(--signal)" stroke-width="3"`) +
-    text(
-      { x: p.x, y: p.y + r * 0.5 },
-      node.failedAt ? '!' : '?',
-      `mid bold ${node.failedAt ? 'inverse' : 'signal'}`,
-      r * 1.4,
-    )
-  );
+  const count = node.failureReports.length;
+  const stopDistance = layout.nodeRadius * 2.05;
+  const { from, p, r } = messagePosition(report, layout, stopDistance, count, view, layout);
+  const outline = stroke('var(--signal)', 3);
+  const trail = line(from, p, { ...outline, 'stroke-dasharray': '4 6' });
+  const disc = circle(p, r, { fill: node.failedAt ? 'var(--signal)' : 'var(--paper)', ...outline });
+  const symbol = node.failedAt ? '!' : '?';
+  const color = node.failedAt ? 'inverse' : 'signal';
+  return trail + disc + text({ x: p.x, y: p.y + r * 0.5 }, symbol, `mid bold ${color}`, r * 1.4);
 }
 
 function drawVotes(state, node, view, layout) {
+  const { nodeRadius } = layout;
   const center = layout.positions.get(node.n);
+  const count = node.votes.length;
   let html = '';
   for (const vote of node.votes) {
     const { shard } = state.nodes.get(vote.by);
-    const { from, p, r } = messagePosition(
-      vote,
-      center,
-      layout.nodeRadius * 1.45,
-      node.votes.length,
-      view,
-      layout,
-    );
-    html +=
-      shardLine(from, p, r * 0.88, shard) +
-      circle(p, r, `fill="${shardFill(shard)}" stroke="${shardOutline(shard)}" stroke-width="2"`) +
-      icon(p, r * 1.3, CHECK_ICON, 'var(--on)');
+    const { from, p, r } = messagePosition(vote, center, nodeRadius * 1.45, count, view, layout);
+    html += shardLine(from, p, r * 0.88, shard);
+    html += circle(p, r, shardStyle(shard, 2));
+    html += icon(p, r * 1.3, CHECK_ICON, 'var(--on)');
     // Draw a ripple when a vote arrives.
-    html += drawRipple(
-      center,
-      (view.elapsedSince(vote.t) - TRAVEL_MS) / 800,
-      layout.nodeRadius * 1.3,
-      layout.nodeRadius * 4.3,
-      shardFill(shard),
-      9,
-    );
+    const progress = (view.elapsedSince(vote.t) - TRAVEL_MS) / 800;
+    html += drawRipple(center, progress, nodeRadius * 1.3, nodeRadius * 4.3, shardFill(shard), 9);
   }
   return html;
 }
 
 function drawVoteRequest(node, view, layout) {
   const center = layout.positions.get(node.n);
+  const innerEdge = layout.ringRadius - layout.ringWidth / 2;
   // The vote request is a broadcast.
-  const ripples = [900, 1250].map(delay =>
-    drawRipple(
+  const ripples = [900, 1250].map(delay => {
+    const progress = (view.elapsedSince(node.votesRequestedAt) - delay) / 1100;
+    return drawRipple(
       center,
-      (view.elapsedSince(node.votesRequestedAt) - delay) / 1100,
+      progress,
       layout.nodeRadius * 1.3,
-      layout.ringRadius - layout.ringWidth / 2,
+      innerEdge,
       shardFill(node.shard),
       3,
-    ),
-  );
+    );
+  });
   return ripples.join('');
 }
 
 function drawRipple(center, progress, from, to, color, width) {
   if (progress <= 0 || progress >= 1) return '';
-  return circle(
-    center,
-    lerp(from, to, progress),
-    `fill="none" stroke="${color}" stroke-width="${coord(width * (1 - progress))}"`,
-  );
+  const style = { fill: 'none', ...stroke(color, coord(width * (1 - progress))) };
+  return circle(center, lerp(from, to, progress), style);
 }

@@ -22,49 +22,47 @@ const FAILED_REQUESTS_MIN = 3;
 
 const formatPrimaryCount = n => (n === 1 ? '1 primary' : `${formatNumber(n)} primaries`);
 
-// Describe the current step of failure detection or the election.
-function describeDecision(state, node, candidate) {
-  if (candidate) {
-    const { votes, needed } = candidate;
-    const by = votes.at(-1)?.by;
-    if (!votes.length) {
-      return [
-        `Node ${candidate.n} asks: vote for me?`,
-        `It is a replica of node ${candidate.candidateFor}.`,
-      ];
-    }
-    if (votes.length >= needed) {
-      return [
-        `Node ${by} votes for it, too: a majority.`,
-        `${needed} votes are more than half, so no other replica can win.`,
-      ];
-    }
-    return [
-      votes.length > 1
-        ? `Node ${by} votes for it, too.`
-        : `Node ${by} votes for node ${candidate.n}.`,
-      `It needs ${formatCount(needed - votes.length, 'more vote')}.`,
-    ];
+function describeElection({ n, candidateFor, votes, needed }) {
+  if (!votes.length) {
+    return {
+      text: `Node ${n} asks: vote for me?`,
+      advice: `It is a replica of node ${candidateFor}.`,
+    };
   }
-  const [count, by] = [node.failureReports.length, node.failureReports.at(-1).by];
+  const { by } = votes.at(-1);
+  if (votes.length >= needed) {
+    return {
+      text: `Node ${by} votes for it, too: a majority.`,
+      advice: `${needed} votes are more than half, so no other replica can win.`,
+    };
+  }
+  return {
+    text: votes.length > 1 ? `Node ${by} votes for it, too.` : `Node ${by} votes for node ${n}.`,
+    advice: `It needs ${formatCount(needed - votes.length, 'more vote')}.`,
+  };
+}
+
+function describeFailureDetection(state, node) {
   if (node.failedAt) {
-    return [
-      `They agree: node ${node.n} has failed.`,
-      node.unreachable
+    return {
+      text: `They agree: node ${node.n} has failed.`,
+      advice: node.unreachable
         ? 'The other primaries keep serving their keys.'
         : 'Until another node takes over, all requests are refused.',
-    ];
+    };
   }
+  const count = node.failureReports.length;
+  const { by } = node.failureReports.at(-1);
   if (count === 1) {
-    return [
-      `Node ${by} suspects that node ${node.n} has failed.`,
-      `${suspicionReason(state, node)} One report is not enough.`,
-    ];
+    return {
+      text: `Node ${by} suspects that node ${node.n} has failed.`,
+      advice: `${suspicionReason(state, node)} One report is not enough.`,
+    };
   }
-  return [
-    `Node ${by} suspects it, too.`,
-    `${formatPrimaryCount(count)} suspect node ${node.n}; ${node.needed} must agree.`,
-  ];
+  return {
+    text: `Node ${by} suspects it, too.`,
+    advice: `${formatPrimaryCount(count)} suspect node ${node.n}; ${node.needed} must agree.`,
+  };
 }
 
 // Summarize the latest test requests, or return null if they succeed.
@@ -72,9 +70,8 @@ function requestFailures(state) {
   const samples = state.loadSamples.filter(sample => sample.ok + sample.refused);
   const error = samples.findLast(sample => sample.refused)?.hear;
   // A timeout takes half a second, so most samples don't contain one.
-  const recent = samples.filter(
-    sample => sample.t > samples.at(-1).t - (error === 'no reply' ? 1000 : 350),
-  );
+  const windowMs = error === 'no reply' ? 1000 : 350;
+  const recent = samples.filter(sample => sample.t > samples.at(-1).t - windowMs);
   const sum = name => recent.reduce((total, sample) => total + sample[name], 0);
   const percent = Math.round((100 * sum('refused')) / (sum('ok') + sum('refused')));
   return sum('refused') < FAILED_REQUESTS_MIN || percent < 5 ? null : { percent, error };
@@ -82,12 +79,8 @@ function requestFailures(state) {
 
 // Describe any problems that clients have even though all slots have an owner, or return null.
 function describeClientProblem(state, incident, failures) {
-  if (
-    incident?.successor &&
-    incident.availableAt &&
-    !incident.recoveredAt &&
-    state.t - incident.availableAt < 400
-  ) {
+  const isRecovering = incident?.successor && incident.availableAt && !incident.recoveredAt;
+  if (isRecovering && state.t - incident.availableAt < 400) {
     return {
       text: `Node ${incident.successor} takes over from node ${incident.oldPrimary}.`,
       advice: 'Same slots, same keys, new primary. A MOVED redirect sends clients to it.',
@@ -101,36 +94,43 @@ function describeClientProblem(state, incident, failures) {
       advice: `${percent}% of the test requests got no reply within half a second.`,
     };
   }
+  const explanation = REPLY_EXPLANATIONS[error] ?? `Clients get ${escapeHtml(error)}.`;
   return {
-    text: `${percent === 100 ? 'All' : 'Some'} requests fail.`,
-    advice: `${percent}% of the test requests failed. ${REPLY_EXPLANATIONS[error] ?? `Clients get ${escapeHtml(error)}.`}`,
+    text: percent === 100 ? 'All requests fail.' : 'Some requests fail.',
+    advice: `${percent}% of the test requests failed. ${explanation}`,
   };
+}
+
+function describeFault({ fault }) {
+  if (fault === 'wipe') return 'has lost its disk';
+  if (fault === 'kill') return 'is dead';
+  return fault ? `is ${FAULT_LABELS[fault].state}` : 'is silent';
+}
+
+function unreplicatedPrimaries(state) {
+  const owners = [...new Set(state.slotMap.map(range => range.n))];
+  const running = owners.filter(n => !isDown(state.nodes.get(n)));
+  return sortNumbers(running.filter(n => !inSyncReplicasOf(state, n).length));
 }
 
 export function headlineFor(state, problem) {
   const nodes = [...state.nodes.values()];
+  if (!nodes.length) return { text: problem || 'Waiting for the cluster.', advice: '' };
   const unservedCount = unservedSlotCount(state);
   const down = nodes.filter(node => isDown(node) && (!node.removed || slotCountOf(state, node.n)));
   const repairable = down.find(node => FAULT_LABELS[node.fault]?.repair);
   const incident = state.incidents.at(-1);
   const candidate = nodes.find(node => node.candidateFor);
-  const unreplicated = sortNumbers(
-    [...new Set(state.slotMap.map(range => range.n))].filter(
-      n => !isDown(state.nodes.get(n)) && !inSyncReplicasOf(state, n).length,
-    ),
-  );
-  if (!nodes.length) return { text: problem || 'Waiting for the cluster.', advice: '' };
   const failedPrimary = down.find(node => slotCountOf(state, node.n));
+  const hasNoSuccessor = failedPrimary && !inSyncReplicasOf(state, failedPrimary.n).length;
   const failures = requestFailures(state);
   // By default, one shard's outage makes the other shards reject their requests too.
   const unavailable =
     failures?.percent === 100
       ? 'All requests fail'
       : `${capitalize(formatShareOfKeys(unservedCount))} are unavailable`;
-  if (
-    failedPrimary?.fault === 'wipe' &&
-    (failedPrimary.isFailoverBlocked || !inSyncReplicasOf(state, failedPrimary.n).length)
-  ) {
+
+  if (failedPrimary?.fault === 'wipe' && (failedPrimary.isFailoverBlocked || hasNoSuccessor)) {
     return {
       text: `Node ${failedPrimary.n} has lost its disk. ${unavailable}.`,
       advice: isPlanPending(state) ? describePlan(state.plan) : '',
@@ -144,7 +144,7 @@ export function headlineFor(state, problem) {
       nodeToRepair: repairable,
     };
   }
-  if (failedPrimary?.failedAt && !inSyncReplicasOf(state, failedPrimary.n).length) {
+  if (failedPrimary?.failedAt && hasNoSuccessor) {
     return {
       text: `${unavailable}, and node ${failedPrimary.n} has no replica to take over.`,
       advice:
@@ -154,19 +154,12 @@ export function headlineFor(state, problem) {
       nodeToRepair: failedPrimary.fault && failedPrimary,
     };
   }
-  if (candidate || failedPrimary?.failureReports.length) {
-    const [text, advice] = describeDecision(state, failedPrimary, candidate);
-    return { text, advice };
-  }
+  if (candidate) return describeElection(candidate);
+  if (failedPrimary?.failureReports.length) return describeFailureDetection(state, failedPrimary);
   if (failedPrimary) {
-    const state =
-      failedPrimary.fault === 'kill'
-        ? 'dead'
-        : failedPrimary.fault
-          ? FAULT_LABELS[failedPrimary.fault].state
-          : 'silent';
+    const effect = unservedCount ? ` ${unavailable}.` : '';
     return {
-      text: `Node ${failedPrimary.n} ${failedPrimary.fault === 'wipe' ? 'has lost its disk' : `is ${state}`}.${unservedCount ? ` ${unavailable}.` : ''}`,
+      text: `Node ${failedPrimary.n} ${describeFault(failedPrimary)}.${effect}`,
       advice: 'The other nodes have not noticed yet.',
     };
   }
@@ -180,35 +173,55 @@ export function headlineFor(state, problem) {
   const clientProblem =
     state.loadSamples.length && describeClientProblem(state, incident, failures);
   if (clientProblem) return { ...clientProblem, nodeToRepair: repairable };
+  const unreplicated = unreplicatedPrimaries(state);
   return stableHeadline(state, { nodes, down, repairable, unreplicated, incident });
+}
+
+function describeRedundancy(unreplicated) {
+  if (!unreplicated.length) return 'Every key still has a replica.';
+  const verb = unreplicated.length > 1 ? 'have' : 'has';
+  const subject = capitalize(formatNodeList(unreplicated));
+  return `${subject} now ${verb} no replica. To restore redundancy:`;
+}
+
+function describeFailover({ successor, oldPrimary, failoverMs }) {
+  return `Node ${successor} took over from node ${oldPrimary} after ${formatSeconds(failoverMs)}.`;
+}
+
+function idleAdvice(state, unreplicated, incident) {
+  if (unreplicated.length) {
+    const verb = unreplicated.length > 1 ? 'have' : 'has';
+    return `${capitalize(formatNodeList(unreplicated))} ${verb} no replica.`;
+  }
+  if (incident) return 'Every key has a replica.';
+  const explanation = state.durablePrimaries.length
+    ? 'Each write reaches a replica before it is acknowledged.'
+    : 'Primaries are outside the ring of slots, and replicas are inside.';
+  return `${explanation} Kill a node to see a failover.`;
 }
 
 // Return the headline for when nothing is urgent.
 function stableHeadline(state, { nodes, down, repairable, unreplicated, incident }) {
-  const available = state.incidents.some(each => each.hasLostShard)
-    ? 'All slots are served.'
-    : 'All keys are available.';
-  const slow = nodes.find(node => node.fault === 'throttle');
+  const hasLostShard = state.incidents.some(each => each.hasLostShard);
+  const available = hasLostShard ? 'All slots are served.' : 'All keys are available.';
   if (state.emptiedNodes.length) {
+    const subject = capitalize(formatNodeList(state.emptiedNodes));
     return {
       text: 'Requests are answered again, but keys were lost.',
-      advice: `${capitalize(formatNodeList(state.emptiedNodes))} restarted empty. To keep data on disk, use clustrio up --dir.`,
+      advice: `${subject} restarted empty. To keep data on disk, use clustrio up --dir.`,
       nodeToRepair: repairable,
     };
   }
   if (down.length) {
-    const redundancy = unreplicated.length
-      ? `${capitalize(formatNodeList(unreplicated))} now ha${unreplicated.length > 1 ? 've' : 's'} no replica. To restore redundancy:`
-      : 'Every key still has a replica.';
-    const failoverSummary = incident?.failoverMs
-      ? `Node ${incident.successor} took over from node ${incident.oldPrimary} after ${formatSeconds(incident.failoverMs)}. `
-      : '';
+    const advice = describeRedundancy(unreplicated);
+    if (!incident?.failoverMs) return { text: available, advice, nodeToRepair: repairable };
     return {
-      text: failoverSummary ? 'All requests are answered again.' : available,
-      advice: failoverSummary + redundancy,
+      text: 'All requests are answered again.',
+      advice: `${describeFailover(incident)} ${advice}`,
       nodeToRepair: repairable,
     };
   }
+  const slow = nodes.find(node => node.fault === 'throttle');
   if (slow) {
     return {
       text: `Node ${slow.n} is slow but still alive.`,
@@ -236,16 +249,10 @@ function stableHeadline(state, { nodes, down, repairable, unreplicated, incident
       return {
         text: available,
         advice:
-          'This cluster manages itself. The letters show the zones. Wipe a node and watch it recover.',
+          'This cluster manages itself. The letters show the zones. ' +
+          'Wipe a node and watch it recover.',
       };
     }
   }
-  const advice = unreplicated.length
-    ? `${capitalize(formatNodeList(unreplicated))} ha${unreplicated.length > 1 ? 've' : 's'} no replica.`
-    : incident
-      ? 'Every key has a replica.'
-      : state.durablePrimaries.length
-        ? 'Each write reaches a replica before it is acknowledged. Kill a node to see a failover.'
-        : 'Primaries are outside the ring of slots, and replicas are inside. Kill a node to see a failover.';
-  return { text: available, advice };
+  return { text: available, advice: idleAdvice(state, unreplicated, incident) };
 }

@@ -17,7 +17,9 @@ export class Live {
     this.token = readToken();
     // The data view only exists for a live cluster, so the simulator must not link to it.
     const views = document.getElementById('views');
-    ['./', 'data/'].forEach((path, i) => (views.children[i].href = path));
+    const [clusterLink, dataLink] = views.children;
+    clusterLink.href = './';
+    dataLink.href = 'data/';
     views.hidden = false;
     this.log = [];
     this.lastSeq = 0;

@@ -84,7 +84,7 @@ function nextClusterTime(elapsed) {
 
 const presentTime = () => source.now() - source.delay;
 
-// ---- painting -----------------------------------------------------------------------------------------
+// --- painting ------------------------------------------------------------------------------------
 
 function paint() {
   const state = stateHistory.state;
@@ -141,11 +141,17 @@ async function sendAction(verb, n, params = {}) {
   view.isActionPending = false;
 }
 
+function resetSpeed() {
+  view.speed = 'auto';
+  $('speed').value = 'auto';
+}
+
 function goToPresent() {
   view.isPlaying = true;
-  view.pauseAt = view.replayEndsAt = Infinity;
+  view.pauseAt = Infinity;
+  view.replayEndsAt = Infinity;
   view.followsLive = true;
-  view.speed = $('speed').value = 'auto';
+  resetSpeed();
   timeScale.setSlowMotion(false);
   seek(presentTime());
   paint();
@@ -221,12 +227,12 @@ function stepToEvent(direction) {
 }
 
 function replayFrom(t) {
-  view.speed = $('speed').value = 'auto';
+  resetSpeed();
   view.isPlaying = true;
   view.followsLive = false;
   if (source.isLive) {
-    view.replayEndsAt =
-      stateHistory.state.incidents.find(incident => incident.t === t).availableAt + REPLAY_TAIL_MS;
+    const incident = stateHistory.state.incidents.find(each => each.t === t);
+    view.replayEndsAt = incident.availableAt + REPLAY_TAIL_MS;
   }
   timeScale.setSlowMotion(true);
   view.pauseAt = Infinity;
@@ -235,10 +241,10 @@ function replayFrom(t) {
 }
 
 function toggleTheme() {
-  const root = document.documentElement;
-  const dark = matchMedia('(prefers-color-scheme: dark)').matches;
-  root.dataset.theme =
-    (root.dataset.theme ?? (dark ? 'dark' : 'light')) === 'dark' ? 'light' : 'dark';
+  const { dataset } = document.documentElement;
+  const prefersDark = matchMedia('(prefers-color-scheme: dark)').matches;
+  const isDark = dataset.theme ? dataset.theme === 'dark' : prefersDark;
+  dataset.theme = isDark ? 'light' : 'dark';
 }
 
 async function copyLink() {
@@ -284,7 +290,8 @@ document.addEventListener('click', event => {
   if (!element) return;
   const { act: verb, n, pick: picked, do: action, t, find, shape, by } = element.dataset;
   if (find !== undefined) {
-    $('find').value = view.searchedKey = find;
+    $('find').value = find;
+    view.searchedKey = find;
     paint();
   } else if (shape) {
     resizeCluster(shape, +by);
@@ -312,15 +319,8 @@ function moveFocus(element, step) {
 
 document.addEventListener('keydown', event => {
   const element = document.activeElement;
-  if (
-    event.ctrlKey ||
-    event.metaKey ||
-    event.altKey ||
-    document.querySelector('dialog[open]') ||
-    element.matches('#find, select')
-  ) {
-    return;
-  }
+  if (event.ctrlKey || event.metaKey || event.altKey) return;
+  if (document.querySelector('dialog[open]') || element.matches('#find, select')) return;
   const key = event.key.toLowerCase();
   const isNode = element.matches('.node');
   if (isNode && (key === 'enter' || key === ' ')) {
@@ -351,13 +351,10 @@ $('find').addEventListener('input', event => {
 $('find').addEventListener('keydown', event => event.key === 'Escape' && event.target.blur());
 $('seek').addEventListener('input', event => {
   const { begin } = visibleRange(view, timeScale, sizeOf($('chart')).w);
-  view.isPlaying = view.followsLive = false;
-  seek(
-    Math.max(
-      view.earliestTime,
-      Math.min(timeScale.toClusterTime(Math.max(begin, +event.target.value)), view.latestTime),
-    ),
-  );
+  view.isPlaying = false;
+  view.followsLive = false;
+  const chosenTime = timeScale.toClusterTime(Math.max(begin, +event.target.value));
+  seek(Math.max(view.earliestTime, Math.min(chosenTime, view.latestTime)));
   paint();
 });
 $('speed').addEventListener('change', event => {
@@ -399,9 +396,8 @@ function onAnimationFrame(now) {
   }
   const isAdvancing = view.isPlaying && !view.isActionPending && source.log.length;
   if (isAdvancing) {
-    const hasChanged = seek(
-      Math.min(Math.max(presentTime(), view.t), nextClusterTime(elapsed), view.pauseAt),
-    );
+    const latestTime = Math.max(presentTime(), view.t);
+    const hasChanged = seek(Math.min(latestTime, nextClusterTime(elapsed), view.pauseAt));
     if (view.t >= view.pauseAt) togglePlayback();
     if (view.t >= view.replayEndsAt) goToPresent();
     if (hasChanged) {

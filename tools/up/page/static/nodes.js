@@ -9,9 +9,9 @@ export function isDown(node) {
 // A partitioned node keeps serving clients until it detects the partition. A restarted node only
 // serves them once it is ready.
 export function isServing(node) {
-  return node.fault === 'isolate'
-    ? !node.hasLostMajority
-    : !isDown(node) && !(node.isSyncing && !node.primary);
+  if (node.fault === 'isolate') return !node.hasLostMajority;
+  const isStarting = node.isSyncing && !node.primary;
+  return !isDown(node) && !isStarting;
 }
 
 export const slotCountOf = (state, n) => countSlots(rangesOf(state.slotMap, n));

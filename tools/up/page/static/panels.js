@@ -15,7 +15,7 @@ import {
 } from './messages.js';
 import { isDown, isServing, slotCountOf } from './nodes.js';
 import { SLOT_COUNT, keySlot, ownerOf, rangesOf } from './slots.js';
-import { shardFill, shardOutline } from './svg.js';
+import { shardStyle, stroke, tag } from './svg.js';
 
 const FAULT_BUTTONS = [
   ['kill', 'Kill', 'K'],
@@ -24,48 +24,65 @@ const FAULT_BUTTONS = [
   ['throttle', 'Slow down', 'S'],
 ];
 
+const note = text => `<span class="soft small">${text}</span>`;
+
+const zoneNote = (node, prefix) => (node.zone ? ` ${note(prefix + escapeHtml(node.zone))}` : '');
+
+function renderRepairButton({ n, fault }) {
+  const attributes = { 'data-act': 'heal', 'data-n': n, 'data-key': 'advice' };
+  return tag('button', attributes, repairLabel(fault, `node ${n}`));
+}
+
 export function paintHeadline(state, problem) {
-  const headline = headlineFor(state, problem);
-  setText($('headline'), headline.text);
-  const button = headline.nodeToRepair
-    ? `<button data-act="heal" data-n="${headline.nodeToRepair.n}" data-key="advice">${repairLabel(headline.nodeToRepair.fault, `node ${headline.nodeToRepair.n}`)}</button>`
-    : '';
-  setHtml($('advice'), `<span>${headline.advice}</span>${button}`);
+  const { text, advice, nodeToRepair } = headlineFor(state, problem);
+  setText($('headline'), text);
+  const button = nodeToRepair ? renderRepairButton(nodeToRepair) : '';
+  setHtml($('advice'), `<span>${advice}</span>${button}`);
+}
+
+function renderToolButton(verb, text, shortcut, className) {
+  const attributes = { class: className, 'data-act': verb, 'data-key': verb };
+  return tag('button', attributes, `${text}<kbd>${shortcut}</kbd>`);
+}
+
+function renderToolbarTitle(title, subtitle) {
+  return `<span class="who"><b>${title}</b>${note(subtitle)}</span>`;
+}
+
+function describeRole(state, node) {
+  if (node.primary) {
+    return isDown(node) ? `replaced by node ${node.primary}` : `replica of node ${node.primary}`;
+  }
+  const slots = slotCountOf(state, node.n);
+  return slots ? `${formatNumber(slots)} slots` : 'no slots';
+}
+
+function renderNodeActions(state, node) {
+  if (node.fault === 'wipe') return '';
+  const wipe = state.plan ? renderToolButton('wipe', 'Wipe its disk', 'W') : '';
+  if (node.fault) return renderToolButton('heal', repairLabel(node.fault, 'it'), 'R', 'go') + wipe;
+  const buttons = [wipe, ...FAULT_BUTTONS.map(tool => renderToolButton(...tool))];
+  if (node.primary) buttons.push(renderToolButton('failover', 'Take over', 'T'));
+  if (slotCountOf(state, node.n) && state.nodes.size > 1) {
+    buttons.push(renderToolButton('move', 'Move slots', 'M'));
+  }
+  return buttons.join('');
 }
 
 export function paintToolbar(state, view) {
   const node = state.nodes.get(view.selectedNode) ?? state.nodes.values().next().value;
   if (!node) return;
   if (view.moveSource) {
-    setHtml(
-      $('tools'),
-      `<span class="who"><b>Where should the slots of node ${view.moveSource} go?</b><span class="soft small">Choose another primary.</span></span><button data-act="cancel" data-key="cancel">Cancel<kbd>Esc</kbd></button>`,
-    );
+    const question = `Where should the slots of node ${view.moveSource} go?`;
+    const title = renderToolbarTitle(question, 'Choose another primary.');
+    setHtml($('tools'), title + renderToolButton('cancel', 'Cancel', 'Esc'));
     return;
   }
-  const slots = slotCountOf(state, node.n);
-  const description = node.primary
-    ? isDown(node)
-      ? `replaced by node ${node.primary}`
-      : `replica of node ${node.primary}`
-    : slots
-      ? `${formatNumber(slots)} slots`
-      : 'no slots';
-  const button = (verb, text, key) =>
-    `<button data-act="${verb}" data-key="${verb}">${text}<kbd>${key}</kbd></button>`;
-  const wipe = state.plan ? button('wipe', 'Wipe its disk', 'W') : '';
-  const buttons = node.fault
-    ? node.fault === 'wipe'
-      ? ''
-      : `<button class="go" data-act="heal" data-key="heal">${repairLabel(node.fault, 'it')}<kbd>R</kbd></button>${wipe}`
-    : wipe +
-      FAULT_BUTTONS.map(tool => button(...tool)).join('') +
-      (node.primary ? button('failover', 'Take over', 'T') : '') +
-      (slots && state.nodes.size > 1 ? button('move', 'Move slots', 'M') : '');
-  setHtml(
-    $('tools'),
-    `<span class="who"><b>Node ${node.n}${node.zone ? ` <span class="soft small">in ${escapeHtml(node.zone)}</span>` : ''}</b><span class="soft small">${description} · ${escapeHtml(node.addr.replace('127.0.0.1:', 'port '))}</span></span>${buttons}${view.isLive ? button('add', 'Add a node', 'A') : ''}`,
-  );
+  const name = `Node ${node.n}${zoneNote(node, 'in ')}`;
+  const address = escapeHtml(node.addr.replace('127.0.0.1:', 'port '));
+  const title = renderToolbarTitle(name, `${describeRole(state, node)} · ${address}`);
+  const addButton = view.isLive ? renderToolButton('add', 'Add a node', 'A') : '';
+  setHtml($('tools'), title + renderNodeActions(state, node) + addButton);
 }
 
 // --- the incident log: newest incident first, with its events in chronological order -------------
@@ -115,6 +132,23 @@ function scrollToLine(item) {
   if (overflow > 0 && getComputedStyle(log).overflowY === 'auto') log.scrollTop += overflow;
 }
 
+function renderLine(line, incident) {
+  if (line.isSummary) {
+    const attributes = {
+      'data-do': 'again',
+      'data-t': incident.t,
+      'data-key': `again${incident.t}`,
+      class: 'line',
+    };
+    const replayButton = tag('button', attributes, 'Watch again in slow motion');
+    return `<span>${incidentSummary(incident)}</span>${replayButton}`;
+  }
+  const question = line.question
+    ? `<details><summary>${line.question}</summary><p>${line.answer}</p></details>`
+    : '';
+  return `<span>${line.text}</span>${question}`;
+}
+
 // Update lines in place instead of recreating them, so that screen readers announce each only once.
 function paintLines(list, incident, view) {
   while (list.children.length > incident.lines.length) list.lastChild.remove();
@@ -132,46 +166,72 @@ function paintLines(list, incident, view) {
       list.append(item);
     }
     item.className = line.isSummary ? 'end' : '';
-    setText(
-      item.firstChild,
-      line.t === incident.t ? '0 s' : `+${formatSeconds(line.t - incident.t).slice(0, -2)}`,
-    );
-    const text = line.isSummary ? incidentSummary(incident) : line.text;
-    const question = line.question
-      ? `<details><summary>${line.question}</summary><p>${line.answer}</p></details>`
-      : '';
-    const replayButton = line.isSummary
-      ? `<button data-do="again" data-t="${incident.t}" data-key="again${incident.t}" class="line">Watch again in slow motion</button>`
-      : '';
-    setHtml(item.lastChild, `<span>${text}</span>${question}${replayButton}`);
+    const delayMs = line.t - incident.t;
+    setText(item.firstChild, delayMs === 0 ? '0 s' : `+${formatSeconds(delayMs).slice(0, -2)}`);
+    setHtml(item.lastChild, renderLine(line, incident));
     if (isNew && incident === view.incident) scrollToLine(item);
   });
 }
 
-// ---- lists ------------------------------------------------------------------------------------------
+// --- lists ---------------------------------------------------------------------------------------
 
 function nodeIcon(node) {
-  const attributes = isDown(node)
-    ? 'fill="none" stroke="var(--signal)" stroke-width="2" stroke-dasharray="3 2.5"'
-    : `fill="${shardFill(node.shard)}" stroke="${shardOutline(node.shard)}" stroke-width="1.5"`;
-  const hole = node.primary && !isDown(node) ? `<circle r="6.5" fill="var(--paper)"/>` : '';
-  return `<svg class="dot" width="22" height="22" viewBox="-11 -11 22 22" aria-hidden="true"><circle r="9.5" ${attributes}/>${hole}<text class="${node.primary || isDown(node) ? '' : 'on'}" y="3.8">${node.n}</text></svg>`;
+  const style = isDown(node)
+    ? { fill: 'none', ...stroke('var(--signal)', 2), 'stroke-dasharray': '3 2.5' }
+    : shardStyle(node.shard, 1.5);
+  const disc = tag('circle', { r: 9.5, ...style });
+  const hole = node.primary && !isDown(node) ? '<circle r="6.5" fill="var(--paper)"/>' : '';
+  const number = tag('text', { class: node.primary || isDown(node) ? '' : 'on', y: 3.8 }, node.n);
+  const attributes = {
+    class: 'dot',
+    width: 22,
+    height: 22,
+    viewBox: '-11 -11 22 22',
+    'aria-hidden': true,
+  };
+  return tag('svg', attributes, disc + hole + number);
 }
 
 function statusOf(state, node) {
-  if (node.removed) return '<span class="soft small">removed</span>';
-  if (node.fault) {
-    return `<span class="signal">${node.crashed ? 'crashed' : FAULT_LABELS[node.fault].state}</span>`;
-  }
-  if (node.failedAt) return '<span class="signal">failed</span>';
-  if (node.primary && state.lagBytes[node.n]) {
-    return `<span class="soft small">${(state.lagBytes[node.n] / 1e6).toFixed(1)} MB behind</span>`;
-  }
+  const warning = text => `<span class="signal">${text}</span>`;
+  if (node.removed) return note('removed');
+  if (node.fault) return warning(node.crashed ? 'crashed' : FAULT_LABELS[node.fault].state);
+  if (node.failedAt) return warning('failed');
   if (node.primary) {
-    return `<span class="soft small">${node.isSyncing ? 'syncing' : 'in sync'}</span>`;
+    const lagBytes = state.lagBytes[node.n];
+    if (lagBytes) return note(`${(lagBytes / 1e6).toFixed(1)} MB behind`);
+    return note(node.isSyncing ? 'syncing' : 'in sync');
   }
-  const slots = slotCountOf(state, node.n);
-  return `<span class="soft small">${isServing(node) ? `${formatNumber(slots)} slots` : 'starting'}</span>`;
+  return note(isServing(node) ? `${formatNumber(slotCountOf(state, node.n))} slots` : 'starting');
+}
+
+// Render the number of shards or replicas, with buttons that change it.
+function renderStepper(plan, name, min, suffix) {
+  const singular = name.slice(0, -1);
+  function renderButton(delta, sign, direction) {
+    const attributes = {
+      class: 'line',
+      'data-shape': name,
+      'data-by': delta,
+      'data-key': `${name}${delta}`,
+      'aria-label': `One ${singular} ${direction}`,
+      disabled: plan[name] + delta < min ? '' : undefined,
+    };
+    return tag('button', attributes, sign);
+  }
+  const noun = plan[name] === 1 ? singular : name;
+  const label = `<span><b>${formatNumber(plan[name])}</b> ${noun}${suffix}</span>`;
+  return `<div>${label}${renderButton(-1, '−', 'fewer')}${renderButton(1, '+', 'more')}</div>`;
+}
+
+function renderShape(plan) {
+  if (plan.shards === null) return '';
+  return renderStepper(plan, 'shards', 1, '') + renderStepper(plan, 'replicas', 0, ' per shard');
+}
+
+function renderResumeButton() {
+  const attributes = { class: 'line', 'data-shape': 'shards', 'data-by': 0, 'data-key': 'resume' };
+  return tag('button', attributes, 'Resume automatic management');
 }
 
 // Paint the shard and replica counts of a self-managing cluster, and its current plan.
@@ -179,71 +239,62 @@ export function paintPlan({ plan }) {
   $('plan').hidden = !plan;
   for (const element of document.querySelectorAll('.planned')) element.hidden = !plan;
   if (!plan) return;
-  const stepper = (name, min, suffix) => {
-    const button = (delta, sign, label) =>
-      `<button class="line" data-shape="${name}" data-by="${delta}" data-key="${name}${delta}" aria-label="One ${name.slice(0, -1)} ${label}" ${plan[name] + delta < min ? 'disabled' : ''}>${sign}</button>`;
-    return `<div><span><b>${formatNumber(plan[name])}</b> ${name.slice(0, plan[name] === 1 ? -1 : undefined)}${suffix}</span>${button(-1, '−', 'fewer')}${button(1, '+', 'more')}</div>`;
-  };
-  setHtml(
-    $('shape'),
-    plan.shards === null ? '' : stepper('shards', 1, '') + stepper('replicas', 0, ' per shard'),
-  );
+  setHtml($('shape'), renderShape(plan));
+  const className = plan.state === 'blocked' ? 'signal' : 'soft';
+  const status = tag('p', { class: className }, describePlan(plan));
   // After a manual change, automatic management is suspended until the shape is set again.
-  const resume = plan.reason.includes('set the shape')
-    ? '<button class="line" data-shape="shards" data-by="0" data-key="resume">Resume automatic management</button>'
-    : '';
-  const warnings = plan.warnings
-    .map(text => `<p class="signal">Warning: ${escapeHtml(text)}.</p>`)
-    .join('');
-  setHtml(
-    $('planned'),
-    `<p class="${plan.state === 'blocked' ? 'signal' : 'soft'}">${describePlan(plan)}</p>${resume}${warnings}`,
-  );
+  const resume = plan.reason.includes('set the shape') ? renderResumeButton() : '';
+  const warnings = plan.warnings.map(text => `<p class="signal">Warning: ${escapeHtml(text)}.</p>`);
+  setHtml($('planned'), status + resume + warnings.join(''));
+}
+
+// Return the primaries in the order of their slots, each followed by its replicas.
+function nodesInListOrder(state) {
+  const firstSlot = node => rangesOf(state.slotMap, node.n)[0]?.first ?? SLOT_COUNT;
+  const nodes = [...state.nodes.values()];
+  const replicasOf = primary => nodes.filter(node => node.primary === primary.n);
+  return nodes
+    .filter(node => !node.primary || !state.nodes.has(node.primary))
+    .sort((a, b) => firstSlot(a) - firstSlot(b))
+    .flatMap(primary => [primary, ...replicasOf(primary)]);
+}
+
+function nodeRowLabel(node) {
+  if (!node.primary) return escapeHtml(node.addr.replace('127.0.0.1', ''));
+  return isDown(node) ? 'was replaced' : `replica of ${node.primary}`;
+}
+
+function renderNodeRow(state, view, node) {
+  const attributes = {
+    class: node.primary ? 'copy' : '',
+    'data-pick': node.n,
+    'data-key': `row${node.n}`,
+    'aria-pressed': view.selectedNode === node.n,
+  };
+  const label = `<span>${nodeRowLabel(node)}${zoneNote(node, '')}</span>`;
+  return `<li>${tag('button', attributes, nodeIcon(node) + label + statusOf(state, node))}</li>`;
+}
+
+function renderHotKey([key, share]) {
+  const name = escapeHtml(key);
+  const content = `<span>${name}</span><b>${Math.round(100 * share)}%</b>`;
+  return `<li>${tag('button', { 'data-find': name, 'data-key': `hot${name}` }, content)}</li>`;
+}
+
+function describeKeyLocation(state, key) {
+  if (!key) return 'Its slot is marked on the ring.';
+  const slot = keySlot(key);
+  return `Slot ${formatNumber(slot)}, on node ${ownerOf(state.slotMap, slot) ?? '–'}.`;
 }
 
 export function paintNodeList(state, view) {
-  const firstSlot = node => rangesOf(state.slotMap, node.n)[0]?.first ?? SLOT_COUNT;
-  const nodes = [...state.nodes.values()];
-  const primaries = nodes
-    .filter(node => !node.primary || !state.nodes.has(node.primary))
-    .sort((a, b) => firstSlot(a) - firstSlot(b));
-  const rows = primaries.flatMap(node => [
-    node,
-    ...nodes.filter(replica => replica.primary === node.n),
-  ]);
-  const down = rows.filter(node => isDown(node) && !node.removed).length;
-  const port = node => escapeHtml(node.addr.replace('127.0.0.1', ''));
-  const name = node =>
-    node.primary ? (isDown(node) ? 'was replaced' : `replica of ${node.primary}`) : port(node);
-  setHtml(
-    $('count'),
-    `${nodes.length} nodes${down ? `, <span class="signal">${down} down</span>` : ''}`,
-  );
-  setHtml(
-    $('nodes'),
-    `${rows
-      .map(
-        node =>
-          `<li><button class="${node.primary ? 'copy' : ''}" data-pick="${node.n}" data-key="row${node.n}" aria-pressed="${view.selectedNode === node.n}">${nodeIcon(node)}<span>${name(node)}${node.zone ? ` <span class="soft small">${escapeHtml(node.zone)}</span>` : ''}</span>${statusOf(state, node)}</button></li>`,
-      )
-      .join('')}`,
-  );
-  const hotKeys = state.loadSamples.at(-1)?.hot ?? [];
+  const rows = nodesInListOrder(state);
+  const downCount = rows.filter(node => isDown(node) && !node.removed).length;
+  const downNote = downCount ? `, <span class="signal">${downCount} down</span>` : '';
+  setHtml($('count'), `${state.nodes.size} nodes${downNote}`);
+  setHtml($('nodes'), rows.map(node => renderNodeRow(state, view, node)).join(''));
+  const hotKeys = (state.loadSamples.at(-1)?.hot ?? []).map(renderHotKey);
   $('hot').hidden = !hotKeys.length;
-  setHtml(
-    $('hot'),
-    `<h2>Busiest keys</h2><ul class="hot">${hotKeys
-      .map(
-        ([key, share]) =>
-          `<li><button data-find="${escapeHtml(key)}" data-key="hot${escapeHtml(key)}"><span>${escapeHtml(key)}</span><b>${Math.round(100 * share)}%</b></button></li>`,
-      )
-      .join('')}</ul>`,
-  );
-  const owner = view.searchedKey && ownerOf(state.slotMap, keySlot(view.searchedKey));
-  setText(
-    $('found'),
-    !view.searchedKey
-      ? 'Its slot is marked on the ring.'
-      : `Slot ${formatNumber(keySlot(view.searchedKey))}, on node ${owner ?? '–'}.`,
-  );
+  setHtml($('hot'), `<h2>Busiest keys</h2><ul class="hot">${hotKeys.join('')}</ul>`);
+  setText($('found'), describeKeyLocation(state, view.searchedKey));
 }

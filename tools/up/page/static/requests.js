@@ -7,14 +7,18 @@ import {
   CHECK_ICON,
   CROSS_ICON,
   circle,
-  clamp01,
   coord,
+  dots,
   icon,
   lerp,
   lerpPoint,
   polarPoint,
+  rect,
   shardFill,
   shardOutline,
+  shardStyle,
+  stroke,
+  tag,
   text,
 } from './svg.js';
 
@@ -42,16 +46,14 @@ const spaceInGap = (layout, gap) => gap * layout.primaryOrbit - 2 * layout.nodeR
 
 export function paintClients(state, layout) {
   const paths = requestPaths(state, layout).filter((_, i) => i % 2 === 0);
-  const [w, h] = [layout.nodeRadius * 1.6, layout.nodeRadius * 1.1];
-  let html = circle(
-    layout,
-    layout.primaryOrbit,
-    'fill="none" stroke="var(--hair)" stroke-width="1.5"',
-  );
+  const w = layout.nodeRadius * 1.6;
+  const h = layout.nodeRadius * 1.1;
+  let html = circle(layout, layout.primaryOrbit, { fill: 'none', ...stroke('var(--hair)', 1.5) });
   paths.forEach(({ clientAngle, gap }, i) => {
     if (spaceInGap(layout, gap) < 2.5 * w) return;
     const p = polarPoint(layout, layout.primaryOrbit, clientAngle);
-    html += `<rect x="${coord(p.x - w / 2)}" y="${coord(p.y - h / 2)}" width="${coord(w)}" height="${coord(h)}" rx="5" fill="var(--raised)" stroke="var(--ink)" stroke-width="2"/>${drawShardTiles(state, p, w)}`;
+    html += rect(p, w, h, { rx: 5, fill: 'var(--raised)', ...stroke('var(--ink)', 2) });
+    html += drawShardTiles(state, p, w);
     if (i === 0 && layout.nodeRadius > 24) {
       html += text({ x: p.x + w / 2 + 8, y: p.y + 5 }, 'clients', 'soft');
     }
@@ -60,20 +62,20 @@ export function paintClients(state, layout) {
 }
 
 function drawShardTiles(state, p, w) {
-  const owners = new Map(
-    state.slotMap.map(range => [state.nodes.get(range.n).shard, state.nodes.get(range.n)]),
-  );
+  const rangeOwners = state.slotMap.map(range => state.nodes.get(range.n));
+  const owners = new Map(rangeOwners.map(node => [node.shard, node]));
   if (owners.size > SHARD_TILES_MAX) return '';
   const side = (w * 0.62) / owners.size;
+  function drawTile([shard, owner], i) {
+    const center = { x: p.x + ((i + 0.5) / owners.size - 0.5) * w * 0.86, y: p.y };
+    if (isClusterDown(state) || !isServing(owner)) {
+      return icon(center, Math.min(side, w * 0.24), CROSS_ICON, 'var(--signal)', 0.26);
+    }
+    return rect(center, side, w * 0.4, { rx: 1.5, ...shardStyle(shard) });
+  }
   return [...owners]
     .sort(([a], [b]) => a - b)
-    .map(([shard, owner], i) => {
-      const q = { x: p.x + ((i + 0.5) / owners.size - 0.5) * w * 0.86, y: p.y };
-      if (isClusterDown(state) || !isServing(owner)) {
-        return icon(q, Math.min(side, w * 0.24), CROSS_ICON, 'var(--signal)', 0.26);
-      }
-      return `<rect x="${coord(q.x - side / 2)}" y="${coord(q.y - w * 0.2)}" width="${coord(side)}" height="${coord(w * 0.4)}" rx="1.5" fill="${shardFill(shard)}" stroke="${shardOutline(shard)}"/>`;
-    })
+    .map(drawTile)
     .join('');
 }
 
@@ -108,48 +110,41 @@ export function paintRequests(state, view, layout) {
   const outgoing = [];
   const failed = [];
   const answered = new Map();
-  for (const {
-    clientAngle,
-    nodeAngle,
-    gap,
-    owner,
-    isFailed,
-    progress,
-    repliesAt,
-  } of requestsInFlight(state, view, layout)) {
+  for (const request of requestsInFlight(state, view, layout)) {
+    const { clientAngle, nodeAngle, gap, owner, isFailed, progress, repliesAt } = request;
     if (progress > 1 && progress < repliesAt) continue;
     const edge = Math.min(0.3, (layout.nodeRadius + 4) / layout.primaryOrbit / (gap / 2));
     const isReply = progress > 1;
-    const a = lerp(
-      clientAngle,
-      nodeAngle,
-      lerp(edge, 1 - edge, isReply ? 1 + repliesAt - progress : progress),
-    );
-    const p = polarPoint(layout, layout.primaryOrbit + (isReply ? -1.5 : 1.5) * dotRadius, a);
-    const dots = !isReply
-      ? outgoing
-      : isFailed
-        ? failed
-        : (answered.get(owner.shard) ?? answered.set(owner.shard, []).get(owner.shard));
-    dots.push(p);
+    const distance = isReply ? 1 + repliesAt - progress : progress;
+    const angle = lerp(clientAngle, nodeAngle, lerp(edge, 1 - edge, distance));
+    const p = polarPoint(layout, layout.primaryOrbit + (isReply ? -1.5 : 1.5) * dotRadius, angle);
+    if (!isReply) {
+      outgoing.push(p);
+    } else if (isFailed) {
+      failed.push(p);
+    } else {
+      if (!answered.has(owner.shard)) answered.set(owner.shard, []);
+      answered.get(owner.shard).push(p);
+    }
   }
-  const dots = (points, color, width) =>
-    `<path d="${points.map(p => `M${coord(p.x)} ${coord(p.y)}h0`).join('')}" stroke="${color}" stroke-width="${coord(width)}" stroke-linecap="round"/>`;
-  return (
-    dots(outgoing, 'var(--ink)', 2 * dotRadius) +
-    [...answered]
-      .map(
-        ([shard, points]) =>
-          dots(points, shardOutline(shard), 2.6 * dotRadius + 1.5) +
-          dots(points, shardFill(shard), 2.6 * dotRadius),
-      )
-      .join('') +
-    drawCrosses(failed, dotRadius * 1.1, dotRadius * 0.8)
-  );
+  let html = dots(outgoing, 'var(--ink)', 2 * dotRadius);
+  for (const [shard, points] of answered) {
+    html += dots(points, shardOutline(shard), 2.6 * dotRadius + 1.5);
+    html += dots(points, shardFill(shard), 2.6 * dotRadius);
+  }
+  return html + drawCrosses(failed, dotRadius * 1.1, dotRadius * 0.8);
 }
 
 function drawCrosses(points, r, width) {
-  return `<path d="${points.map(p => `M${coord(p.x - r)} ${coord(p.y - r)}l${coord(2 * r)} ${coord(2 * r)}m0 ${coord(-2 * r)}l${coord(-2 * r)} ${coord(2 * r)}`).join('')}" fill="none" stroke="var(--signal)" stroke-width="${coord(width)}" stroke-linecap="round"/>`;
+  const forward = coord(2 * r);
+  const back = coord(-2 * r);
+  const cross = `l${forward} ${forward}m0 ${back}l${back} ${forward}`;
+  return tag('path', {
+    d: points.map(p => `M${coord(p.x - r)} ${coord(p.y - r)}${cross}`).join(''),
+    fill: 'none',
+    ...stroke('var(--signal)', coord(width)),
+    'stroke-linecap': 'round',
+  });
 }
 
 // Draw the replication of durable writes inside the ring. The replicas' acknowledgments return
@@ -160,18 +155,13 @@ export function paintReplication(state, view, layout) {
   for (const { owner, replicas, progress, repliesAt } of requestsInFlight(state, view, layout)) {
     if (progress <= 1 || progress >= repliesAt) continue;
     const k = (2 * (progress - 1)) / REPLICATION_TIME_FACTOR;
+    const isAck = k > 1;
+    const fill = isAck ? shardFill(owner.shard) : 'var(--ink)';
+    const from = layout.positions.get(owner.n);
     for (const replica of replicas) {
-      const p = lerpPoint(
-        layout.positions.get(owner.n),
-        layout.positions.get(replica.n),
-        k > 1 ? 2 - k : k,
-      );
-      html += circle(
-        p,
-        r,
-        `fill="${k > 1 ? shardFill(owner.shard) : 'var(--ink)'}" stroke="var(--paper)" stroke-width="2"`,
-      );
-      if (k > 1) html += icon(p, r * 1.3, CHECK_ICON, 'var(--on)');
+      const p = lerpPoint(from, layout.positions.get(replica.n), isAck ? 2 - k : k);
+      html += circle(p, r, { fill, ...stroke('var(--paper)', 2) });
+      if (isAck) html += icon(p, r * 1.3, CHECK_ICON, 'var(--on)');
     }
   }
   return html;
@@ -181,12 +171,9 @@ export function paintReplication(state, view, layout) {
 const FAILED_REQUESTS_VISIBLE_MS = 12000;
 export function paintFailedRequests(state, view, layout) {
   const incident = state.incidents.at(-1);
-  if (
-    !incident?.failedRequestCount ||
-    (incident.recoveredAt && view.t - incident.recoveredAt > FAILED_REQUESTS_VISIBLE_MS)
-  ) {
-    return '';
-  }
+  if (!incident?.failedRequestCount) return '';
+  const { recoveredAt } = incident;
+  if (recoveredAt && view.t - recoveredAt > FAILED_REQUESTS_VISIBLE_MS) return '';
   const isWide = layout.w > 600;
   const cell = isWide ? 11 : 5.2;
   const columns = isWide ? 12 : 15;
@@ -197,24 +184,26 @@ export function paintFailedRequests(state, view, layout) {
     x: corner.x + ((i % columns) + 0.5) * cell,
     y: corner.y + (Math.floor(i / columns) + 1.2) * cell,
   }));
-  return `${drawCrosses(points, cell * 0.29, cell * 0.17)}${text(corner, `<tspan class="bold">${incident.failedRequestCount}</tspan> failed`, 'signal')}`;
+  const label = `<tspan class="bold">${incident.failedRequestCount}</tspan> failed`;
+  return drawCrosses(points, cell * 0.29, cell * 0.17) + text(corner, label, 'signal');
 }
 
 // Draw a sample of the actual cluster bus packets.
 export function paintPackets(state, view, layout) {
-  let path = '';
+  const innerEdge = layout.ringRadius - layout.ringWidth / 2;
+  const points = [];
   for (const { t, beats = [] } of state.loadSamples.slice(-5)) {
     beats.slice(0, 4).forEach(([from, to], i) => {
-      const k = (view.t - t - i * 60) / PACKET_TRAVEL_MS;
-      const [a, b] = [layout.positions.get(from), layout.positions.get(to)];
-      if (k <= 0 || k >= 1 || !a || !b || isDown(state.nodes.get(from))) return;
-      const p = lerpPoint(a, b, clamp01(k));
+      const progress = (view.t - t - i * 60) / PACKET_TRAVEL_MS;
+      if (progress <= 0 || progress >= 1) return;
+      const sender = layout.positions.get(from);
+      const receiver = layout.positions.get(to);
+      if (!sender || !receiver || isDown(state.nodes.get(from))) return;
+      const p = lerpPoint(sender, receiver, progress);
       // Avoid covering the text in the center.
       const distance = Math.hypot(p.x - layout.x, p.y - layout.y);
-      if (distance > layout.nodeRadius * 3 && distance < layout.ringRadius - layout.ringWidth / 2) {
-        path += `M${coord(p.x)} ${coord(p.y)}h0`;
-      }
+      if (distance > layout.nodeRadius * 3 && distance < innerEdge) points.push(p);
     });
   }
-  return `<path d="${path}" stroke="var(--soft)" stroke-width="4" stroke-linecap="round"/>`;
+  return dots(points, 'var(--soft)', 4);
 }

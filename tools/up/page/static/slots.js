@@ -10,30 +10,32 @@ export function countSlots(ranges) {
 
 export const rangesOf = (slotMap, n) => slotMap.filter(range => range.n === n);
 
+// Return the parts of `range` that are outside of the slots `first` to `last`.
+function subtractSlots(range, first, last) {
+  if (range.last < first || range.first > last) return [range];
+  const parts = [];
+  if (range.first < first) parts.push({ ...range, last: first - 1 });
+  if (range.last > last) parts.push({ ...range, first: last + 1 });
+  return parts;
+}
+
+function canMerge(previous, range) {
+  const isAdjacent = previous.last + 1 === range.first;
+  return isAdjacent && previous.n === range.n && previous.electedAt === range.electedAt;
+}
+
 // Return a new map with `ranges` assigned to node `n`. `electedAt` marks the change for animation.
 export function assignSlots(slotMap, ranges, n, electedAt) {
   let assigned = slotMap;
   for (const [first, last] of ranges) {
-    assigned = assigned.flatMap(range =>
-      range.last < first || range.first > last
-        ? [range]
-        : [
-            range.first < first && { ...range, last: first - 1 },
-            range.last > last && { ...range, first: last + 1 },
-          ].filter(Boolean),
-    );
+    assigned = assigned.flatMap(range => subtractSlots(range, first, last));
     assigned.push({ first, last, n, electedAt });
   }
   assigned.sort((x, y) => x.first - y.first);
   const merged = [];
   for (const range of assigned) {
     const previous = merged.at(-1);
-    if (
-      previous &&
-      previous.n === range.n &&
-      previous.last + 1 === range.first &&
-      previous.electedAt === range.electedAt
-    ) {
+    if (previous && canMerge(previous, range)) {
       merged[merged.length - 1] = { ...previous, last: range.last };
     } else {
       merged.push(range);

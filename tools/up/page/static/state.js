@@ -69,17 +69,11 @@ function applyHello(state, event) {
   state.isSendingRequests = event.sending;
   state.plan = event.plan ?? null;
   const previousNodes = state.nodes;
-  const nodes = event.nodes.map(({ of: primary, copying: isSyncing, ...rest }) => ({
-    ...rest,
-    primary,
-    isSyncing,
-  }));
-  state.nodes = new Map(
-    nodes.map(node => [
-      node.n,
-      withNodeDefaults({ ...previousNodes.get(node.n), removed: false, crashed: false, ...node }),
-    ]),
-  );
+  state.nodes = new Map();
+  for (const { of: primary, copying: isSyncing, ...rest } of event.nodes) {
+    const previous = { ...previousNodes.get(rest.n), removed: false, crashed: false };
+    state.nodes.set(rest.n, withNodeDefaults({ ...previous, ...rest, primary, isSyncing }));
+  }
   state.slotMap = event.slots
     .map(([first, last, n]) => ({ first, last, n }))
     .sort((a, b) => a.first - b.first);
@@ -109,30 +103,27 @@ function applyLoadSample(state, event) {
   incident.requestCount += event.ok + event.refused;
   // The incident only ends once requests succeed, even if the keys are available earlier.
   if (!incident.availableAt || event.refused || !event.ok) return;
-  incident.recoveredAt = incident.lines.findLast(line => line.isSummary).t = event.t;
+  incident.recoveredAt = event.t;
+  incident.lines.findLast(line => line.isSummary).t = event.t;
   incident.lastSeq = event.seq;
+}
+
+function belongsToIncident(state, event, incident) {
+  // New nodes and suspected failures belong to the repair or scaling operation in progress.
+  if (state.plan && !incident.healthyAt) {
+    if (event.what === 'suspected') return true;
+    if (event.what === 'joined' && incident.kind === 'shape') return true;
+  }
+  if (incident.availableAt) return false;
+  if (event.what === 'healed') return true;
+  if (event.t - incident.t > INCIDENT_WINDOW_MS) return false;
+  return event.what === 'suspected' || (event.what === 'fault' && incident.kind === 'fault');
 }
 
 function findOrStartIncident(state, event) {
   const last = state.incidents.at(-1);
   if (!INCIDENT_START_EVENTS.has(event.what)) return last;
-  // New nodes and suspected failures belong to the repair or scaling operation in progress.
-  if (
-    state.plan &&
-    last &&
-    !last.healthyAt &&
-    (event.what === 'suspected' || (event.what === 'joined' && last.kind === 'shape'))
-  ) {
-    return last;
-  }
-  const isOld = !last || last.availableAt || event.t - last.t > INCIDENT_WINDOW_MS;
-  const isSameIncident =
-    event.what === 'healed'
-      ? last && !last.availableAt
-      : event.what === 'suspected'
-        ? last && !isOld
-        : last && !isOld && last.kind === 'fault' && event.what === 'fault';
-  if (isSameIncident) return last;
+  if (last && belongsToIncident(state, event, last)) return last;
   const kind = event.what === 'suspected' ? 'silence' : event.what;
   state.incidents.push({
     t: event.t,
@@ -189,17 +180,26 @@ const EVENT_HANDLERS = {
     node.failureReports = node.failureReports.filter(report => report.by !== event.by);
     if (!event.left) node.failedAt = false;
   },
-  stuck: (state, event, node) => (node.isFailoverBlocked = true),
-  failed: (state, event, node) => Object.assign(node, { failedAt: event.t, voters: event.voters }),
-  stepped: (state, event, node) => (node.hasLostMajority = true),
-  asks: (state, event, node) =>
+  stuck(state, event, node) {
+    node.isFailoverBlocked = true;
+  },
+  failed(state, event, node) {
+    Object.assign(node, { failedAt: event.t, voters: event.voters });
+  },
+  stepped(state, event, node) {
+    node.hasLostMajority = true;
+  },
+  asks(state, event, node) {
     Object.assign(node, {
       candidateFor: event.place,
       votesRequestedAt: event.t,
       votes: [],
       needed: event.needed,
-    }),
-  vote: (state, event) => state.nodes.get(event.to).votes.push({ by: event.by, t: event.t }),
+    });
+  },
+  vote(state, event) {
+    state.nodes.get(event.to).votes.push({ by: event.by, t: event.t });
+  },
   elected(state, event, node, incident) {
     Object.assign(node, { primary: null, candidateFor: null, votes: [], isSyncing: false });
     Object.assign(state.nodes.get(event.place), { primary: event.n, failureReports: [] });
@@ -258,7 +258,7 @@ const EVENT_HANDLERS = {
   },
   // The number now refers to the empty replacement node, which keeps its color until it joins a
   // shard.
-  renewed: (state, event, node) =>
+  renewed(state, event, node) {
     state.nodes.set(
       event.n,
       withNodeDefaults({
@@ -270,7 +270,8 @@ const EVENT_HANDLERS = {
         primary: null,
         fault: null,
       }),
-    ),
+    );
+  },
   step(state, event, node, incident) {
     if (incident && event.verb === 'give-up') incident.hasLostShard = true;
   },
@@ -278,20 +279,24 @@ const EVENT_HANDLERS = {
     state.plan = event;
     if (incident && event.state === 'done' && event.was !== 'done') incident.healthyAt = event.t;
   },
-  sending: (state, event) => (state.isSendingRequests = event.on),
+  sending(state, event) {
+    state.isSendingRequests = event.on;
+  },
   ready(state, event, node, incident) {
     if (node.isRestarting && event.restored === false && slotCountOf(state, event.n)) {
       state.emptiedNodes.push(event.n);
       if (incident) incident.hasLostShard = true;
     }
-    node.isSyncing = node.isRestarting = false;
+    node.isSyncing = false;
+    node.isRestarting = false;
   },
-  moving: (state, event) =>
+  moving(state, event) {
     Object.assign(state.nodes.get(event.to), {
       targetSlotCount: slotCountOf(state, event.to) + event.total,
       movingSlotCount: event.total,
       isNew: false,
-    }),
+    });
+  },
 };
 
 // Add the event to the incident's log. Lines with the same `mergeKey` are merged.
@@ -317,14 +322,8 @@ function logEvent(state, event, incident) {
 }
 
 function closeIncidentIfAvailable(state, event, incident) {
-  if (
-    !incident ||
-    incident.availableAt ||
-    !['slots', 'ready', 'renewed'].includes(event.what) ||
-    unservedSlotCount(state)
-  ) {
-    return;
-  }
+  if (!incident || incident.availableAt) return;
+  if (!['slots', 'ready', 'renewed'].includes(event.what) || unservedSlotCount(state)) return;
   const wasDown =
     ['fault', 'silence'].includes(incident.kind) &&
     (event.why === 'elected' || incident.failedRequestCount);

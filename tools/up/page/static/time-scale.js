@@ -57,7 +57,9 @@ export class TimeScale {
   update(log) {
     if (log[this.processedCount - 1] !== this.lastEvent) this.reset();
     while (this.processedCount < log.length) {
-      const event = (this.lastEvent = log[this.processedCount++]);
+      const event = log[this.processedCount];
+      this.processedCount++;
+      this.lastEvent = event;
       if (!isDecision(event)) continue;
       event.t = Math.max(event.t, this.lastDecisionTime + DECISION_GAP_MIN_MS);
       this.addDecision(event);
@@ -88,7 +90,8 @@ export class TimeScale {
 
   interpolate(from, to, value) {
     const { keyframes } = this;
-    let [low, high] = [0, keyframes.length - 1];
+    let low = 0;
+    let high = keyframes.length - 1;
     while (low < high) {
       const middle = (low + high + 1) >> 1;
       if (keyframes[middle][from] <= value) {
@@ -97,7 +100,8 @@ export class TimeScale {
         high = middle - 1;
       }
     }
-    const [a, b] = [keyframes[low], keyframes[low + 1]];
+    const a = keyframes[low];
+    const b = keyframes[low + 1];
     const slope = b ? (b[to] - a[to]) / (b[from] - a[from]) : 1;
     return a[to] + (value - a[from]) * slope;
   }

@@ -3,7 +3,7 @@
 
 import { $, setHtml, setText, sizeOf } from './dom.js';
 import { FAULT_LABELS, REPLY_EXPLANATIONS, formatClock, formatNumber } from './messages.js';
-import { coord, text } from './svg.js';
+import { coord, tag, text } from './svg.js';
 import { isDecision } from './time-scale.js';
 
 const SAMPLE_INTERVAL_MS = 100;
@@ -82,16 +82,17 @@ export function paintTimeline(log, view, timeScale) {
   seek.setAttribute('aria-valuetext', formatClock(view.t));
 }
 
+function drawSlowMotionShade(left, right, height) {
+  return tag('rect', { x: coord(left), width: coord(right - left), height, class: 'slow' });
+}
+
 function drawChart(events, timeScale, x, w, h) {
   const baseline = h - MARGIN_BOTTOM;
   const samples = events.filter(event => event.what === 'load' && event.ok + event.refused);
   const slowIntervals = timeScale
     .slowIntervals()
     .filter(([from, to]) => x(to) > 0 && from <= events.at(-1).t);
-  const shades = slowIntervals.map(
-    ([from, to]) =>
-      `<rect x="${coord(x(from))}" width="${coord(x(to) - x(from))}" height="${h}" class="slow"/>`,
-  );
+  const shades = slowIntervals.map(([from, to]) => drawSlowMotionShade(x(from), x(to), h));
   return (
     shades.join('') +
     drawRequestOutcomes(events, samples, x, baseline) +
@@ -105,8 +106,9 @@ function drawChart(events, timeScale, x, w, h) {
 function drawRequestOutcomes(events, samples, x, baseline) {
   const faults = events.filter(event => event.what === 'fault').map(event => event.t);
   const areas = { answered: '', failed: '', unknown: '' };
-  const add = (name, a, b, low, high) =>
-    (areas[name] += `M${coord(a)} ${coord(low)}V${coord(high)}H${coord(b + 0.3)}V${coord(low)}Z`);
+  function add(name, a, b, low, high) {
+    areas[name] += `M${coord(a)} ${coord(low)}V${coord(high)}H${coord(b + 0.3)}V${coord(low)}Z`;
+  }
   // Label the first area of each kind that is wide enough.
   const runs = { answered: [], failed: [] };
   const extendRun = (name, isPresent, a, b) => {
@@ -124,11 +126,9 @@ function drawRequestOutcomes(events, samples, x, baseline) {
     const successRate = sample.ok / (sample.ok + sample.refused);
     const y = baseline - (baseline - MARGIN_TOP) * successRate;
     // If a sample spans a fault, attribute its failures to the time after the fault.
-    const [a, fault, b] = [
-      since,
-      faults.find(t => t > since && t < sample.t) ?? since,
-      sample.t,
-    ].map(x);
+    const a = x(since);
+    const fault = x(faults.find(t => t > since && t < sample.t) ?? since);
+    const b = x(sample.t);
     if (fault > a) add('answered', a, fault, baseline, MARGIN_TOP);
     if (successRate > 0) add('answered', fault, b, baseline, y);
     if (successRate < 1) add('failed', fault, b, y, MARGIN_TOP);
@@ -140,7 +140,10 @@ function drawRequestOutcomes(events, samples, x, baseline) {
     return run ? text({ x: run[0] + 8, y }, name, className) : '';
   };
   return (
-    `<path d="${areas.unknown}" class="unknown"/><path d="${areas.answered}" class="answered"/><path d="${areas.failed}" fill="url(#gone)"/><path d="M-9999 ${baseline}H9999" stroke="var(--soft)"/>` +
+    `<path d="${areas.unknown}" class="unknown"/>` +
+    `<path d="${areas.answered}" class="answered"/>` +
+    `<path d="${areas.failed}" fill="url(#gone)"/>` +
+    `<path d="M-9999 ${baseline}H9999" stroke="var(--soft)"/>` +
     label('answered', baseline - 8, 'bold') +
     label('failed', MARGIN_TOP + 18, 'bold signal halo')
   );
@@ -149,7 +152,9 @@ function drawRequestOutcomes(events, samples, x, baseline) {
 // Draw event markers, labeled if there is room. Decisions also show the time since the fault.
 function drawMarkers(events, x, baseline, hasSlowMotion) {
   let html = '';
-  let [line, edge, timeEdge] = [-99, -99, -99];
+  let line = -99;
+  let edge = -99;
+  let timeEdge = -99;
   let faultTime;
   for (const event of events.filter(hasMarker)) {
     const p = x(event.t);
@@ -184,12 +189,12 @@ function drawMarkers(events, x, baseline, hasSlowMotion) {
 function drawRequestRate(samples, x, baseline) {
   const maxRate = Math.max(...samples.map(sample => sample.requests ?? 0));
   if (!(maxRate >= REQUEST_RATE_MIN)) return '';
-  const points = samples.map(
-    sample =>
-      `${coord(x(sample.t))} ${coord(baseline - ((baseline - MARGIN_TOP) * 0.9 * (sample.requests ?? 0)) / maxRate)}`,
-  );
+  const y = rate => baseline - ((baseline - MARGIN_TOP) * 0.9 * rate) / maxRate;
+  const points = samples.map(({ t, requests }) => `${coord(x(t))} ${coord(y(requests ?? 0))}`);
   const [right, top] = points.at(-1).split(' ');
-  return `<path d="M${points.join('L')}" class="traffic"/>${text({ x: right - 6, y: top - 6 }, `your requests: ${formatNumber(samples.at(-1).requests)} per second`, 'end halo')}`;
+  const label = `your requests: ${formatNumber(samples.at(-1).requests)} per second`;
+  const curve = `<path d="M${points.join('L')}" class="traffic"/>`;
+  return curve + text({ x: right - 6, y: top - 6 }, label, 'end halo');
 }
 
 function drawTimeAxis(events, x, w, baseline, slowIntervals) {
@@ -200,12 +205,13 @@ function drawTimeAxis(events, x, w, baseline, slowIntervals) {
   const step = w > 700 ? 2000 : 4000;
   for (let t = Math.ceil(from / step) * step; t <= end + 30000 && x(t) < w; t += step) {
     if (x(t) < 16 || slowIntervals.some(([a, b]) => x(t) > x(a) - 50 && x(t) < x(b) + 30)) continue;
-    html += `<path d="M${coord(x(t))} ${baseline}v5" stroke="var(--soft)"/>${text({ x: x(t), y: baseline + 18 }, formatClock(t).slice(0, -3), 'soft mid')}`;
+    html += `<path d="M${coord(x(t))} ${baseline}v5" stroke="var(--soft)"/>`;
+    html += text({ x: x(t), y: baseline + 18 }, formatClock(t).slice(0, -3), 'soft mid');
   }
   return html;
 }
 
-// ---- numbers ------------------------------------------------------------------------------------------
+// --- numbers -------------------------------------------------------------------------------------
 
 export function paintStats(state) {
   const last = state.loadSamples.at(-1);
@@ -215,21 +221,22 @@ export function paintStats(state) {
   const failedPercent = Math.round(
     (100 * sum('refused')) / Math.max(1, sum('ok') + sum('refused')),
   );
+  const explainButton = {
+    popovertarget: 'heard',
+    'data-key': 'heard',
+    title: 'What does that mean?',
+  };
   const lastReply =
-    last.hear in REPLY_EXPLANATIONS
-      ? `<button popovertarget="heard" data-key="heard" title="What does that mean?">${last.hear}</button>`
-      : last.hear;
+    last.hear in REPLY_EXPLANATIONS ? tag('button', explainButton, last.hear) : last.hear;
   const rows = [
     ['Failed requests', `${failedPercent}%`, failedPercent],
     ['Clients get', lastReply, last.refused],
-    ...(last.requests === undefined
-      ? []
-      : [['Your requests', `${formatNumber(last.requests)} /s`, 0]]),
-    ...(last.hits === undefined || last.hits === null
-      ? []
-      : [['Cache hits', `${(last.hits * 100).toFixed(1)}%`, 0]]),
-    ...(last.keys === undefined ? [] : [['Keys', formatNumber(last.keys), 0]]),
   ];
+  if (last.requests !== undefined) {
+    rows.push(['Your requests', `${formatNumber(last.requests)} /s`]);
+  }
+  if (last.hits != null) rows.push(['Cache hits', `${(last.hits * 100).toFixed(1)}%`]);
+  if (last.keys !== undefined) rows.push(['Keys', formatNumber(last.keys)]);
   const row = ([name, value, isBad]) =>
     `<dt>${name}</dt><dd class="${isBad ? 'signal' : ''}">${value}</dd>`;
   setHtml($('numbers'), rows.slice(0, 4).map(row).join(''));

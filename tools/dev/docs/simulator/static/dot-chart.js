@@ -2,7 +2,19 @@
 // Some of the dots fall through to the undesirable outcome.
 
 import { $, reducedMotion, setHtml } from './dom.js';
-import { clamp01, coord, ease, lerp, shardFill, shardOutline, text } from './svg.js';
+import {
+  clamp01,
+  coord,
+  dots,
+  ease,
+  lerp,
+  rect,
+  shardFill,
+  shardOutline,
+  shardStyle,
+  stroke,
+  text,
+} from './svg.js';
 
 const COLUMNS = 36;
 // The time over which the dots are released, and the travel time of each dot.
@@ -11,9 +23,8 @@ const TRAVEL_MS = 900;
 
 // Return the indexes of all dots in a deterministic pseudorandom order.
 function shuffledIndexes(total) {
-  return Array.from({ length: total }, (_, i) => i).sort(
-    (a, b) => ((a * 7919) % 1009) - ((b * 7919) % 1009),
-  );
+  const hash = i => (i * 7919) % 1009;
+  return Array.from({ length: total }, (_, i) => i).sort((a, b) => hash(a) - hash(b));
 }
 
 export class DotChart {
@@ -63,63 +74,68 @@ export class DotChart {
     const panelWidth = w / this.panels.length;
     const elapsed = ({ startedAt }) =>
       reducedMotion.matches ? Infinity : performance.now() - startedAt;
-    setHtml(
-      $('dot-chart'),
-      this.panels
-        .map((panel, i) => panel.draw(panel, elapsed(panel), panelWidth * (i + 0.5), panelWidth, h))
-        .join('') + `<path d="M${coord(panelWidth)} 24V${h - 24}" stroke="var(--hair)"/>`,
+    const panels = this.panels.map((panel, i) =>
+      panel.draw(panel, elapsed(panel), panelWidth * (i + 0.5), panelWidth, h),
     );
+    const divider = `<path d="M${coord(panelWidth)} 24V${h - 24}" stroke="var(--hair)"/>`;
+    setHtml($('dot-chart'), panels.join('') + divider);
   }
 }
 
-function drawDots({ title, total, outcomes, counts, badCount, result }, elapsed, x, w, h) {
+function resultLabel({ badCount, result }, isFinished) {
+  if (!badCount) return '?';
+  return isFinished ? result : '…';
+}
+
+function drawDots(panel, elapsed, x, w, h) {
+  const { title, total, outcomes, counts, badCount } = panel;
   const cell = Math.min(14, (w * 0.86) / COLUMNS);
   const boxWidth = Math.min(w * 0.88, cell * COLUMNS + 24);
   const boxHeight = Math.max(26, h * 0.055);
-  const [top, middle, base] = [h * 0.1, h * 0.5, h * 0.93];
+  const boxY = { good: h * 0.5, bad: h * 0.93 };
   const fontSize = Math.max(12, boxHeight * 0.42);
-  const dots = { waiting: '', good: '', bad: '' };
-  const arrived = { good: 0, bad: 0 };
-  const gridPosition = (k, y, up) => ({
-    x: x + ((k % COLUMNS) - (COLUMNS - 1) / 2) * cell,
-    y: y + (up ? -1 : 1) * (Math.floor(k / COLUMNS) + 0.5) * cell,
-  });
+
+  // Return the position of a dot in a grid that grows down (1) or up (-1) from `y`.
+  function gridPosition(index, y, direction) {
+    const column = (index % COLUMNS) - (COLUMNS - 1) / 2;
+    const row = Math.floor(index / COLUMNS) + 0.5;
+    return { x: x + column * cell, y: y + direction * row * cell };
+  }
+
+  function drawBox(y, style, label, color) {
+    const box = rect({ x, y }, boxWidth, boxHeight, { rx: coord(boxHeight / 2), ...style });
+    return box + text({ x, y: y + fontSize * 0.36 }, label, `mid ${color}`, fontSize);
+  }
+
+  const points = { waiting: [], good: [], bad: [] };
   const released = { good: 0, bad: 0 };
+  let arrivedCount = 0;
+  // Spread the dots that fall through evenly among the rest.
+  const badCountAmong = count => Math.floor((count * badCount) / total);
   shuffledIndexes(total).forEach((i, order) => {
-    const from = gridPosition(i, top, false);
-    // Spread the dots that fall through evenly among the rest.
-    const kind =
-      Math.floor(((order + 1) * badCount) / total) > Math.floor((order * badCount) / total)
-        ? 'bad'
-        : 'good';
-    const k = badCount ? clamp01((elapsed - (RELEASE_MS * order) / total) / TRAVEL_MS) : 0;
-    const to = gridPosition(
-      released[kind]++,
-      (kind === 'bad' ? base : middle) - boxHeight / 2 - 4,
-      true,
-    );
-    if (k === 1) arrived[kind]++;
-    const p = { x: lerp(from.x, to.x, ease(k)), y: lerp(from.y, to.y, k * k) };
-    dots[k ? kind : 'waiting'] += `M${coord(p.x)} ${coord(p.y)}h0`;
+    const kind = badCountAmong(order + 1) > badCountAmong(order) ? 'bad' : 'good';
+    const from = gridPosition(i, h * 0.1, 1);
+    const to = gridPosition(released[kind], boxY[kind] - boxHeight / 2 - 4, -1);
+    released[kind]++;
+    const progress = badCount ? clamp01((elapsed - (RELEASE_MS * order) / total) / TRAVEL_MS) : 0;
+    if (progress === 1) arrivedCount++;
+    points[progress ? kind : 'waiting'].push({
+      x: lerp(from.x, to.x, ease(progress)),
+      y: lerp(from.y, to.y, progress * progress),
+    });
   });
-  const row = (path, color, width) =>
-    `<path d="${path}" stroke="${color}" stroke-width="${coord(width)}" stroke-linecap="round"/>`;
-  const box = (y, attributes, label, color) =>
-    `<rect x="${coord(x - boxWidth / 2)}" y="${coord(y - boxHeight / 2)}" width="${coord(boxWidth)}" height="${coord(boxHeight)}" rx="${coord(boxHeight / 2)}" ${attributes} stroke-width="2"/>${text({ x, y: y + fontSize * 0.36 }, label, `mid ${color}`, fontSize)}`;
-  const isFinished = arrived.good + arrived.bad === total;
+
+  const result = resultLabel(panel, arrivedCount === total);
+  const resultColor = badCount > 1 && counts !== 'stopped' ? 'signal' : '';
+  const resultY = boxY.good + boxHeight / 2 + h * 0.11;
   return (
     text({ x, y: h * 0.055 }, title, 'mid bold', Math.min(20, w * 0.052)) +
-    box(middle, `fill="${shardFill(0)}" stroke="${shardOutline(0)}"`, outcomes[0], 'on') +
-    box(base, 'fill="var(--raised)" stroke="var(--ink)"', outcomes[1], 'bold') +
-    row(dots.waiting, 'var(--soft)', cell * 0.7) +
-    row(dots.good, shardOutline(0), cell * 0.78) +
-    row(dots.good, shardFill(0), cell * 0.62) +
-    row(dots.bad, 'var(--signal)', cell * 0.74) +
-    text(
-      { x, y: middle + boxHeight / 2 + h * 0.11 },
-      badCount ? (isFinished ? result : '…') : '?',
-      `mid bold halo ${badCount > 1 && counts !== 'stopped' ? 'signal' : ''}`,
-      h * 0.085,
-    )
+    drawBox(boxY.good, shardStyle(0, 2), outcomes[0], 'on') +
+    drawBox(boxY.bad, { fill: 'var(--raised)', ...stroke('var(--ink)', 2) }, outcomes[1], 'bold') +
+    dots(points.waiting, 'var(--soft)', cell * 0.7) +
+    dots(points.good, shardOutline(0), cell * 0.78) +
+    dots(points.good, shardFill(0), cell * 0.62) +
+    dots(points.bad, 'var(--signal)', cell * 0.74) +
+    text({ x, y: resultY }, result, `mid bold halo ${resultColor}`, h * 0.085)
   );
 }

@@ -5,6 +5,7 @@ import { $, setHtml } from './dom.js';
 import { DotChart } from './dot-chart.js';
 import { drawShard, prepareAnimation } from './lost-writes.js';
 import { formatNumber } from './messages.js';
+import { tag } from './svg.js';
 
 const KILL_NODE_1 = [[500, 'kill', 1, {}]];
 const clusterOptions = (actions, params) => ({ seed: 7, size: 6, replicas: 1, actions, ...params });
@@ -30,11 +31,13 @@ const LESSONS = [
     buttons: [
       [
         'With hash % N',
-        'The remainder changes for three out of four keys. Each of them becomes a cache miss and a database read.',
+        'The remainder changes for three out of four keys. ' +
+          'Each of them becomes a cache miss and a database read.',
       ],
       [
         'With slots',
-        'Only the keys that the new node takes over must move. The fourth node gets a quarter, so a quarter move.',
+        'Only the keys that the new node takes over must move. ' +
+          'The fourth node gets a quarter, so a quarter move.',
       ],
     ],
   },
@@ -53,11 +56,13 @@ const LESSONS = [
     buttons: [
       [
         'Ignore the slot map',
-        'Two out of three keys live on another node, so the client is redirected with MOVED again and again.',
+        'Two out of three keys live on another node, so the client is redirected with MOVED ' +
+          'again and again.',
       ],
       [
         'Refresh the slot map',
-        'The first MOVED reply shows that the map is outdated. After that, the client knows where everything is.',
+        'The first MOVED reply shows that the map is outdated. ' +
+          'After that, the client knows where everything is.',
       ],
     ],
   },
@@ -70,12 +75,14 @@ const LESSONS = [
     buttons: [
       [
         'Trust the OK',
-        'The primary replies first and replicates afterward. Here, a client wrote 40 times a second, and the replica was a moment behind.',
+        'The primary replies first and replicates afterward. ' +
+          'Here, a client wrote 40 times a second, and the replica was a moment behind.',
         clusterOptions(KILL_NODE_1),
       ],
       [
         'Only trust WAIT 1',
-        'WAIT 1 returns once a replica has the write, so the writes that it confirmed survive. It costs an extra round trip.',
+        'WAIT 1 returns once a replica has the write, so the writes that it confirmed survive. ' +
+          'It costs an extra round trip.',
         clusterOptions(KILL_NODE_1),
       ],
     ],
@@ -90,12 +97,15 @@ const LESSONS = [
     buttons: [
       [
         'It freezes',
-        'Its machine still answers, so the node may just be slow, and the others wait for the whole timeout. If the machine were dead or cut off, they would replace the node within two seconds.',
+        'Its machine still answers, so the node may just be slow, and the others wait for the ' +
+          'whole timeout. If the machine were dead or cut off, they would replace the node ' +
+          'within two seconds.',
         clusterOptions([[500, 'pause', 1, {}]], { timeout: 5000 }),
       ],
       [
         'It crashes',
-        'Its machine closes its connections and refuses new ones. The process is gone, so there is no need to wait for the timeout. The election is the same.',
+        'Its machine closes its connections and refuses new ones. The process is gone, so ' +
+          'there is no need to wait for the timeout. The election is the same.',
         clusterOptions(KILL_NODE_1, { timeout: 5000 }),
       ],
     ],
@@ -109,7 +119,8 @@ const LESSONS = [
     buttons: [
       [
         'Keep writing to it',
-        'The node takes a while to notice that it is isolated. In the meantime, the majority replaces it, and only one version of the data survives.',
+        'The node takes a while to notice that it is isolated. ' +
+          'In the meantime, the majority replaces it, and only one version of the data survives.',
         clusterOptions([
           [500, 'isolate', 2, {}],
           [4500, 'heal', 2, {}],
@@ -117,7 +128,8 @@ const LESSONS = [
       ],
       [
         'Only trust WAIT 1',
-        'Its replica is on the other side of the partition, so WAIT never confirms these writes. The client knows that they are not safe.',
+        'Its replica is on the other side of the partition, so WAIT never confirms these ' +
+          'writes. The client knows that they are not safe.',
         clusterOptions([
           [500, 'isolate', 2, {}],
           [4500, 'heal', 2, {}],
@@ -136,11 +148,14 @@ const LESSONS = [
     buttons: [
       [
         'A non-durable shard',
-        'The primary replies OK first and replicates later. It acknowledged writes that never reached a replica, and they were lost when it died.',
+        'The primary replies OK first and replicates later. ' +
+          'It acknowledged writes that never reached a replica, and they were lost when it died.',
       ],
       [
         'A durable shard',
-        'The primary only replies OK once two of three nodes have the write. Without its replicas it did not reply, so the client knows which writes to check. Enable this with cluster-durable.',
+        'The primary only replies OK once two of three nodes have the write. Without its ' +
+          'replicas it did not reply, so the client knows which writes to check. ' +
+          'Enable this with cluster-durable.',
       ],
     ],
   },
@@ -195,7 +210,8 @@ const LESSONS = [
       ['Add a node', 'Hardly. A key lives in one slot, and a slot lives on one node.'],
       [
         'Cache it in the client',
-        'With client-side caching, each client reads it once. The node notifies the clients when the value changes.',
+        'With client-side caching, each client reads it once. ' +
+          'The node notifies the clients when the value changes.',
       ],
     ],
   },
@@ -214,7 +230,8 @@ const LESSONS = [
     buttons: [
       [
         'Every client that misses',
-        'Each client gets a cache miss and queries the database on its own. The query takes 200 ms, and 2,000 requests arrive every second.',
+        'Each client gets a cache miss and queries the database on its own. ' +
+          'The query takes 200 ms, and 2,000 requests arrive every second.',
       ],
       ['SET lock NX EX 5', 'One client computes the value. The others wait or use the old one.'],
     ],
@@ -223,7 +240,8 @@ const LESSONS = [
     name: 'order',
     title: 'Write order',
     question:
-      'Two people change a price at the same time. Which do you update first, the cache or the database?',
+      'Two people change a price at the same time. ' +
+      'Which do you update first, the cache or the database?',
     unit: 'of 10,000 reads get a wrong price',
     format: formatNumber,
     chart: {
@@ -234,11 +252,13 @@ const LESSONS = [
     buttons: [
       [
         'Cache, then database',
-        'Sometimes the two updates interleave, and the cache and the database disagree until the next change.',
+        'Sometimes the two updates interleave, and the cache and the database disagree until ' +
+          'the next change.',
       ],
       [
         'Database, then DEL',
-        'The cache is only stale for the few milliseconds before the DEL. After that, the next reader fetches the current price.',
+        'The cache is only stale for the few milliseconds before the DEL. ' +
+          'After that, the next reader fetches the current price.',
       ],
     ],
   },
@@ -331,26 +351,63 @@ export class Lessons {
     setHtml($('lessons'), this.lesson === null ? renderLessonList() : this.renderQuestion());
   }
 
+  renderChoice(label, i) {
+    const attributes = {
+      class: 'choice',
+      'data-choice': i,
+      'data-key': `choice${i}`,
+      'aria-pressed': this.pressedButton === i,
+      disabled: i > 0 && this.results[0] === undefined ? '' : undefined,
+    };
+    return tag('button', attributes, `<span>${label}</span><span>${this.results[i] ?? ''}</span>`);
+  }
+
+  renderNextButton() {
+    const index = this.lesson + 1;
+    if (index === LESSONS.length) return '';
+    const attributes = { class: 'go', 'data-lesson': index, 'data-key': 'next' };
+    return tag('button', attributes, `Next: ${LESSONS[index].title}`);
+  }
+
+  // Return the texts that describe the result of the pressed button.
+  describeResult(lesson) {
+    const { unit, singularUnit = unit } = lesson;
+    if (this.pressedButton === null) {
+      return { number: '?', unit, explanation: 'Guess first, then press a button.' };
+    }
+    const number = this.results[this.pressedButton];
+    if (number === undefined) return { number: '…', unit, explanation: 'Measuring.' };
+    const [, explanation] = lesson.buttons[this.pressedButton];
+    return { number, unit: this.isSingular ? singularUnit : unit, explanation };
+  }
+
   renderQuestion() {
     const lesson = LESSONS[this.lesson];
-    const { pressedButton, results } = this;
-    const isDone = pressedButton !== null && results[pressedButton] !== undefined;
-    const choices = lesson.buttons.map(
-      ([text], i) =>
-        `<button class="choice" data-choice="${i}" data-key="choice${i}" aria-pressed="${pressedButton === i}" ${i && results[0] === undefined ? 'disabled' : ''}><span>${text}</span><span>${results[i] ?? ''}</span></button>`,
-    );
-    const next = LESSONS[this.lesson + 1];
+    const choices = lesson.buttons.map(([label], i) => this.renderChoice(label, i));
+    const { number, unit, explanation } = this.describeResult(lesson);
+    const isFinished = this.pressedButton === 1 && this.results[1] !== undefined;
     return `<button data-lesson="" data-key="all">← All lessons</button>
-      <p class="soft small">${this.lesson + 1} of ${LESSONS.length} · ${lesson.title}</p><p class="question">${lesson.question}</p>
-      ${choices.join('')}<p class="number">${isDone ? results[pressedButton] : pressedButton === null ? '?' : '…'}</p><p class="soft">${(isDone && this.isSingular && lesson.singularUnit) || lesson.unit}</p>
-      <p aria-live="polite">${isDone ? lesson.buttons[pressedButton][1] : pressedButton === null ? 'Guess first, then press a button.' : 'Measuring.'}</p>
-      ${isDone && pressedButton === 1 && next ? `<button class="go" data-lesson="${this.lesson + 1}" data-key="next">Next: ${next.title}</button>` : ''}`;
+      <p class="soft small">${this.lesson + 1} of ${LESSONS.length} · ${lesson.title}</p>
+      <p class="question">${lesson.question}</p>
+      ${choices.join('')}
+      <p class="number">${number}</p>
+      <p class="soft">${unit}</p>
+      <p aria-live="polite">${explanation}</p>
+      ${isFinished ? this.renderNextButton() : ''}`;
   }
 }
 
+function renderLessonLink({ title, question }, i) {
+  const number = `<span class="soft">${i + 1}</span>`;
+  const summary = `<span><b>${title}</b><span class="soft small">${question}</span></span>`;
+  const button = tag('button', { 'data-lesson': i, 'data-key': `lesson${i}` }, number + summary);
+  return `<li>${button}</li>`;
+}
+
 function renderLessonList() {
-  return `<h2>${LESSONS.length} lessons</h2><p class="soft small">One question, two buttons, one number.</p><ol class="lessons">${LESSONS.map(
-    (lesson, i) =>
-      `<li><button data-lesson="${i}" data-key="lesson${i}"><span class="soft">${i + 1}</span><span><b>${lesson.title}</b><span class="soft small">${lesson.question}</span></span></button></li>`,
-  ).join('')}</ol>`;
+  return (
+    `<h2>${LESSONS.length} lessons</h2>` +
+    '<p class="soft small">One question, two buttons, one number.</p>' +
+    `<ol class="lessons">${LESSONS.map(renderLessonLink).join('')}</ol>`
+  );
 }

@@ -5,13 +5,15 @@ import {
   CHECK_ICON,
   CROSS_ICON,
   circle,
-  coord,
   ease,
   icon,
   lerp,
   lerpPoint,
-  shardFill,
+  line,
+  rect,
   shardOutline,
+  shardStyle,
+  stroke,
   text,
 } from './svg.js';
 
@@ -35,21 +37,18 @@ export function prepareAnimation(events) {
   const writes = new Map();
   for (const { t, what, write: writeNumber, n } of events) {
     if (!writeNumber) continue;
-    const write =
-      writes.get(writeNumber) ??
-      writes.set(writeNumber, { number: writeNumber, appliedAt: {} }).get(writeNumber);
+    if (!writes.has(writeNumber)) writes.set(writeNumber, { number: writeNumber, appliedAt: {} });
+    const write = writes.get(writeNumber);
     if (what === 'applied') {
       write.appliedAt[n] = t;
     } else {
       write[what] = t;
     }
   }
-  const [partitionAt, crashAt, promotionAt, readAt] = [
-    'partitioned',
-    'crashed',
-    'promoted',
-    'read',
-  ].map(what => lastEvent(what).t);
+  const partitionAt = lastEvent('partitioned').t;
+  const crashAt = lastEvent('crashed').t;
+  const promotionAt = lastEvent('promoted').t;
+  const readAt = lastEvent('read').t;
   const screenTimes = {
     crashAt: crashAt * SLOWDOWN,
     promotionAt: crashAt * SLOWDOWN + ELECTION_MS,
@@ -81,7 +80,8 @@ export function prepareAnimation(events) {
 function simulatedTimeAt({ keyframes }, elapsed) {
   const next = keyframes.findIndex(([at]) => at > elapsed);
   if (next < 0) return Infinity;
-  const [[a, from], [b, to]] = [keyframes[next - 1], keyframes[next]];
+  const [a, from] = keyframes[next - 1];
+  const [b, to] = keyframes[next];
   return lerp(from, to, (elapsed - a) / (b - a));
 }
 
@@ -119,87 +119,60 @@ export function drawShard({ title, scenario }, elapsed, x, w, h) {
 
 const isDead = ({ scenario, t }) => Boolean(scenario) && t >= scenario.crashAt;
 
-function line(p, q, attributes) {
-  return `<path d="M${coord(p.x)} ${coord(p.y)}L${coord(q.x)} ${coord(q.y)}" ${attributes}/>`;
-}
+const THIN_LINE = stroke('var(--hair)', 2);
 
-const THIN_LINE = 'stroke="var(--hair)" stroke-width="2"';
+const BROKEN_LINE = { ...stroke('var(--signal)', 2), 'stroke-dasharray': '4 6' };
 
 function drawLinks(scene) {
   const { scenario, t, radius, client, primarySpot, replicaSpots, promotionProgress } = scene;
+  let html = line(client, primarySpot, THIN_LINE);
   if (isDead(scene)) {
-    return promotionProgress === 1
-      ? line(client, primarySpot, THIN_LINE) +
-          line(
-            primarySpot,
-            replicaSpots[scenario.replicas.findIndex(n => n !== scenario.successor)],
-            THIN_LINE,
-          )
-      : '';
+    if (promotionProgress !== 1) return '';
+    const remaining = scenario.replicas.findIndex(n => n !== scenario.successor);
+    return html + line(primarySpot, replicaSpots[remaining], THIN_LINE);
   }
   const isCut = scenario && t >= scenario.partitionAt;
-  const links = replicaSpots.map(replica =>
-    line(
-      primarySpot,
-      replica,
-      isCut ? 'stroke="var(--signal)" stroke-width="2" stroke-dasharray="4 6"' : THIN_LINE,
-    ),
-  );
-  const breaks = isCut
-    ? replicaSpots.map(replica =>
-        icon(lerpPoint(primarySpot, replica, 0.6), radius * 0.7, CROSS_ICON, 'var(--signal)'),
-      )
-    : [];
-  return line(client, primarySpot, THIN_LINE) + links.join('') + breaks.join('');
+  for (const spot of replicaSpots) html += line(primarySpot, spot, isCut ? BROKEN_LINE : THIN_LINE);
+  if (!isCut) return html;
+  for (const spot of replicaSpots) {
+    html += icon(lerpPoint(primarySpot, spot, 0.6), radius * 0.7, CROSS_ICON, 'var(--signal)');
+  }
+  return html;
 }
 
 // --- messages in flight --------------------------------------------------------------------------
 
 const isBetween = (t, from, to) => t > from && t < to;
 
-function drawMessages(scene) {
+function drawWrite(scene, { number, sent: sentAt, appliedAt, ok: ackedAt }) {
   const { scenario, t, radius, client, primarySpot, replicaSpots } = scene;
-  if (isDead(scene)) return drawFinalRead(scene);
-  let html = '';
-  for (const { number: writeNumber, sent: sentAt, appliedAt, ok: ackedAt } of scenario.writes) {
-    const executedAt = appliedAt[scenario.oldPrimary];
-    const drawInFlight = (from, to, since, until, kind) =>
-      isBetween(t, since, until) &&
-      (html += drawMessage(
-        lerpPoint(from, to, (t - since) / (until - since)),
-        radius,
-        writeNumber,
-        kind,
-      ));
-    drawInFlight(client, primarySpot, sentAt - CLIENT_TRAVEL_MS, executedAt, 'request');
-    scenario.replicas.forEach((n, i) => {
-      const until = appliedAt[n] ?? Infinity;
-      if (until < Infinity) {
-        drawInFlight(primarySpot, replicaSpots[i], executedAt, until, 'request');
-      }
+  function inFlight(from, to, since, until, kind) {
+    if (!isBetween(t, since, until)) return '';
+    return drawMessage(lerpPoint(from, to, (t - since) / (until - since)), radius, number, kind);
+  }
+  const executedAt = appliedAt[scenario.oldPrimary];
+  let html = inFlight(client, primarySpot, sentAt - CLIENT_TRAVEL_MS, executedAt, 'request');
+  for (const [i, spot] of replicaSpots.entries()) {
+    const arrivedAt = appliedAt[scenario.replicas[i]] ?? Infinity;
+    if (arrivedAt < Infinity) {
+      html += inFlight(primarySpot, spot, executedAt, arrivedAt, 'request');
+    } else if (t > executedAt) {
       // The write stops at the break in the link.
-      else if (t > executedAt) {
-        html += drawMessage(
-          lerpPoint(
-            primarySpot,
-            replicaSpots[i],
-            0.44 * ease((t - executedAt) / REPLICA_TRAVEL_MS),
-          ),
-          radius,
-          writeNumber,
-          'request',
-        );
-      }
-      // Only draw the acknowledgment if the primary waits for its replicas.
-      if (ackedAt > until) {
-        drawInFlight(replicaSpots[i], primarySpot, until, until + REPLICA_TRAVEL_MS, 'ok');
-      }
-    });
-    if (ackedAt !== undefined) {
-      drawInFlight(primarySpot, client, ackedAt, ackedAt + CLIENT_TRAVEL_MS, 'ok');
+      const progress = 0.44 * ease((t - executedAt) / REPLICA_TRAVEL_MS);
+      html += drawMessage(lerpPoint(primarySpot, spot, progress), radius, number, 'request');
+    }
+    // Only draw the acknowledgment if the primary waits for its replicas.
+    if (ackedAt > arrivedAt) {
+      html += inFlight(spot, primarySpot, arrivedAt, arrivedAt + REPLICA_TRAVEL_MS, 'ok');
     }
   }
-  return html;
+  if (ackedAt === undefined) return html;
+  return html + inFlight(primarySpot, client, ackedAt, ackedAt + CLIENT_TRAVEL_MS, 'ok');
+}
+
+function drawMessages(scene) {
+  if (isDead(scene)) return drawFinalRead(scene);
+  return scene.scenario.writes.map(write => drawWrite(scene, write)).join('');
 }
 
 // Draw the client's final read from the new primary.
@@ -217,15 +190,11 @@ function drawFinalRead({ scenario, t, radius, client, primarySpot }) {
 function drawMessage(p, radius, label, kind) {
   const r = radius * 0.42;
   if (kind === 'ok') {
-    return (
-      circle(p, r, `fill="${shardFill(0)}" stroke="${shardOutline(0)}" stroke-width="1.5"`) +
-      icon(p, r * 1.3, CHECK_ICON, 'var(--on)')
-    );
+    return circle(p, r, shardStyle(0, 1.5)) + icon(p, r * 1.3, CHECK_ICON, 'var(--on)');
   }
-  return (
-    circle(p, r, 'fill="var(--ink)" stroke="var(--paper)"') +
-    (radius > 24 ? text({ x: p.x, y: p.y + r * 0.38 }, label, 'mid bold inverse', r * 1.05) : '')
-  );
+  const disc = circle(p, r, { fill: 'var(--ink)', stroke: 'var(--paper)' });
+  if (radius <= 24) return disc;
+  return disc + text({ x: p.x, y: p.y + r * 0.38 }, label, 'mid bold inverse', r * 1.05);
 }
 
 // --- the state of the client and the nodes -------------------------------------------------------
@@ -235,80 +204,69 @@ function lastWriteBy(writes, t, timeOf) {
   return Math.max(0, ...writes.filter(write => timeOf(write) <= t).map(write => write.number));
 }
 
-const formatWriteRange = last => (last > 1 ? `1–${last}` : last ? '1' : 'nothing');
+function formatWriteRange(last) {
+  if (!last) return 'nothing';
+  return last > 1 ? `1–${last}` : '1';
+}
 
 function drawLabel(p, label, size, className = '') {
   return text(p, label, `mid bold halo ${className}`, size);
 }
 
 function drawClient({ scenario, t, radius, fontSize, client }) {
-  const [w, h] = [radius * 2.6, radius * 1.5];
-  const box = `<rect x="${coord(client.x - w / 2)}" y="${coord(client.y - h / 2)}" width="${coord(w)}" height="${coord(h)}" rx="6" fill="var(--raised)" stroke="var(--ink)" stroke-width="2"/>`;
-  const lastAcked = scenario
-    ? lastWriteBy(scenario.writes, t, write => write.ok + CLIENT_TRAVEL_MS)
-    : 0;
-  const caption = lastAcked
-    ? drawLabel(
-        { x: client.x, y: client.y - h / 2 - fontSize * 0.7 },
-        `got an OK for ${formatWriteRange(lastAcked)}`,
-        fontSize,
-      )
-    : '';
-  return (
-    box +
-    text({ x: client.x, y: client.y + fontSize * 0.36 }, 'client', 'mid bold', fontSize) +
-    caption
-  );
+  const { x, y } = client;
+  const height = radius * 1.5;
+  const style = { rx: 6, fill: 'var(--raised)', ...stroke('var(--ink)', 2) };
+  const box = rect(client, radius * 2.6, height, style);
+  const name = text({ x, y: y + fontSize * 0.36 }, 'client', 'mid bold', fontSize);
+  const lastAcked = lastWriteBy(scenario?.writes ?? [], t, write => write.ok + CLIENT_TRAVEL_MS);
+  if (!lastAcked) return box + name;
+  const caption = `got an OK for ${formatWriteRange(lastAcked)}`;
+  return box + name + drawLabel({ x, y: y - height / 2 - fontSize * 0.7 }, caption, fontSize);
+}
+
+function drawNodeNumber(p, r, number, color) {
+  return text({ x: p.x, y: p.y + r * 0.34 }, number, `number mid ${color}`, r * 0.95);
+}
+
+function drawNode(p, r, number, isReplica) {
+  const disc = circle(p, r, shardStyle(0, 2));
+  if (!isReplica) return disc + drawNodeNumber(p, r, number, 'on');
+  const hole = circle(p, r * 0.74, { fill: 'var(--paper)', stroke: shardOutline(0) });
+  return disc + hole + drawNodeNumber(p, r, number, '');
+}
+
+// Draw the range of writes that node `n` has applied, below the node.
+function drawContents({ scenario, t, fontSize }, p, r, n) {
+  const last = lastWriteBy(scenario?.writes ?? [], t, write => write.appliedAt[n]);
+  const label = scenario ? `has ${formatWriteRange(last)}` : '';
+  return drawLabel({ x: p.x, y: p.y + r + fontSize * 1.3 }, label, fontSize);
+}
+
+function drawOldPrimary(scene) {
+  const { scenario, radius, primarySpot, crashedSpot, promotionProgress } = scene;
+  if (!isDead(scene)) {
+    const contents = drawContents(scene, primarySpot, radius, scenario?.oldPrimary);
+    return drawNode(primarySpot, radius, 1, false) + contents;
+  }
+  const p = lerpPoint(primarySpot, crashedSpot, promotionProgress);
+  const outline = { ...stroke('var(--signal)', 2.5), 'stroke-dasharray': '5 4' };
+  const disc = circle(p, radius, { fill: 'var(--paper)', ...outline });
+  return disc + drawNodeNumber(p, radius, 1, 'signal');
+}
+
+function drawReplica(scene, spot, i) {
+  const { scenario, radius, primarySpot, promotionProgress } = scene;
+  const n = scenario?.replicas[i];
+  const progress = scenario && n === scenario.successor ? promotionProgress : 0;
+  const p = lerpPoint(spot, primarySpot, progress);
+  const r = lerp(radius * 0.85, radius, progress);
+  return drawNode(p, r, i + 2, progress <= 0.5) + drawContents(scene, p, r, n);
 }
 
 function drawNodes(scene) {
-  const {
-    scenario,
-    t,
-    radius,
-    fontSize,
-    primarySpot,
-    replicaSpots,
-    crashedSpot,
-    promotionProgress,
-  } = scene;
-  const contentsOf = n =>
-    scenario
-      ? `has ${formatWriteRange(lastWriteBy(scenario.writes, t, write => write.appliedAt[n]))}`
-      : '';
-  const disc = (p, number, r, isReplica) =>
-    circle(p, r, `fill="${shardFill(0)}" stroke="${shardOutline(0)}" stroke-width="2"`) +
-    (isReplica ? circle(p, r * 0.74, `fill="var(--paper)" stroke="${shardOutline(0)}"`) : '') +
-    text({ x: p.x, y: p.y + r * 0.34 }, number, `number mid ${isReplica ? '' : 'on'}`, r * 0.95);
-  const replicas = replicaSpots.map((spot, i) => {
-    const n = scenario?.replicas[i];
-    const isSuccessor = scenario && n === scenario.successor;
-    const p = isSuccessor ? lerpPoint(spot, primarySpot, promotionProgress) : spot;
-    const r = isSuccessor ? lerp(radius * 0.85, radius, promotionProgress) : radius * 0.85;
-    return (
-      disc(p, i + 2, r, !(isSuccessor && promotionProgress > 0.5)) +
-      drawLabel({ x: p.x, y: p.y + r + fontSize * 1.3 }, contentsOf(n), fontSize)
-    );
-  });
-  if (!isDead(scene)) {
-    return (
-      disc(primarySpot, 1, radius) +
-      drawLabel(
-        { x: primarySpot.x, y: primarySpot.y + radius + fontSize * 1.3 },
-        contentsOf(scenario?.oldPrimary),
-        fontSize,
-      ) +
-      replicas.join('')
-    );
-  }
-  const p = lerpPoint(primarySpot, crashedSpot, promotionProgress);
-  const crashedNode =
-    circle(
-      p,
-      radius,
-      'fill="var(--paper)" stroke="var(--signal)" stroke-width="2.5" stroke-dasharray="5 4"',
-    ) + text({ x: p.x, y: p.y + radius * 0.34 }, 1, 'number mid signal', radius * 0.95);
-  return crashedNode + replicas.join('');
+  const replicas = scene.replicaSpots.map((spot, i) => drawReplica(scene, spot, i));
+  return drawOldPrimary(scene) + replicas.join('');
 }
 
 function drawResult({ scenario, t }, x, h) {

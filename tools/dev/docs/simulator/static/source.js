@@ -39,10 +39,9 @@ export class Source {
       name => options[name] === recorded[name],
     );
     // Two runs of the same cluster are identical up to the first action.
-    const actionTimes =
-      JSON.stringify(options.actions) === JSON.stringify(recorded.actions)
-        ? []
-        : [...options.actions, ...recorded.actions].map(([t]) => t);
+    const hasSameActions = JSON.stringify(options.actions) === JSON.stringify(recorded.actions);
+    const actions = hasSameActions ? [] : [...options.actions, ...recorded.actions];
+    const actionTimes = actions.map(([t]) => t);
     this.simulatedUntil = isSameCluster
       ? Math.min(...actionTimes, events.at(-1).t)
       : events.at(-1).t;
@@ -78,9 +77,8 @@ export class Source {
     this.isBusy = false;
     // The last line of a Python traceback is the error message.
     if (data.error) {
-      this.onChange(
-        `The simulator ${this.isReady ? 'has failed' : 'cannot start'}: ${data.error.trim().split('\n').at(-1)}`,
-      );
+      const message = data.error.trim().split('\n').at(-1);
+      this.onChange(`The simulator ${this.isReady ? 'has failed' : 'cannot start'}: ${message}`);
     } else if (data.events) {
       if (data.isNew) {
         this.log = [];
@@ -136,18 +134,20 @@ export class Source {
   // Return a URL that reproduces this run exactly.
   shareUrl() {
     const { seed, size, replicas, actions } = this.options;
-    const encodedActions = actions.map(
-      ([t, verb, n, params]) =>
-        `${verb}.${n}${params.to ? `.${params.to}.${params.count}` : ''}@${t}`,
-    );
-    return `${location.origin}${location.pathname}#seed=${seed}&nodes=${size}&replicas=${replicas}${encodedActions.length ? `&do=${encodedActions.join(',')}` : ''}`;
+    const cluster = `seed=${seed}&nodes=${size}&replicas=${replicas}`;
+    const script = actions.length ? `&do=${actions.map(encodeAction).join(',')}` : '';
+    return `${location.origin}${location.pathname}#${cluster}${script}`;
   }
 }
 
+function encodeAction([t, verb, n, params]) {
+  const destination = params.to ? `.${params.to}.${params.count}` : '';
+  return `${verb}.${n}${destination}@${t}`;
+}
+
 function parseBoundedInt(value, min, max, fallback) {
-  return Number.isInteger(+value) && value !== null
-    ? Math.min(max, Math.max(min, +value))
-    : fallback;
+  if (value === null || !Number.isInteger(+value)) return fallback;
+  return Math.min(max, Math.max(min, +value));
 }
 
 // Parse the run encoded in the URL, if any.
