@@ -185,6 +185,27 @@ def test_data_browser_abbreviates_long_key_names_and_deletes_by_pattern(browser:
             browser.page.goto("about:blank")
 
 
+def test_empty_data_browser_only_suggests_a_node_that_answers(browser: Browser) -> None:
+    down = {"address": "127.0.0.1:7001", "role": "primary", "answers": False}
+    running = {"address": "127.0.0.1:7002", "role": "primary", "answers": True}
+    script = """async nodes => {
+      const { latest } = await import('./api.js');
+      const { showOverview } = await import('./screens.js');
+      latest.memory = { ...latest.memory, keys: 0, patterns: [], notes: [] };
+      latest.activity = { ...latest.activity, server: nodes[0].address, nodes };
+      showOverview();
+      return document.querySelector('#advice').textContent;
+    }"""
+    with Server() as server:
+        view = DataView([Address("127.0.0.1", server.port)], CONNECTION_OPTIONS)
+        with contextlib.closing(view), BrowseServer(view) as port:
+            browser.page.goto(port.page_url)
+            wait_for_text(browser, "#advice", f"clustrio cli -h 127.0.0.1 -p {server.port} SET")
+            assert "-p 7002 SET" in browser.page.evaluate(script, [down, running])
+            assert browser.page.evaluate(script, [down]) == ""
+            browser.page.goto("about:blank")
+
+
 @pytest.fixture(
     scope="module",
     params=["clustrio", pytest.param("redis-server", marks=pytest.mark.redis_server)],

@@ -41,7 +41,10 @@ export function breadcrumbs(pattern) {
 function showEmptyOverview() {
   const { keys, notes } = latest.memory;
   if (keys || notes.length) return showHeadline('No keys can be displayed.');
-  const [host, port] = (latest.activity?.server ?? 'localhost:6379').split(/:(?=\d+$)/);
+  // The server that the page was opened for may have failed since.
+  const node = primaries().find(each => each.answers);
+  if (!node) return showHeadline('There are no keys yet.');
+  const [host, port] = node.address.split(/:(?=\d+$)/);
   const command = renderKeyName(`clustrio cli -h ${host} -p ${port} SET greeting hello`);
   const advice = ['Store one with the console below, or from a shell: ', command];
   showHeadline('There are no keys yet.', advice);
