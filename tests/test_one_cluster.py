@@ -40,7 +40,7 @@ def test_chaos_run_loses_no_writes_when_replica_is_killed() -> None:
         load_plan("smoke"),
         primaries=1,
         duration_s=2.0,
-        node_timeout_ms=2000,
+        node_timeout_ms=15_000,
         workloads=(WorkloadPlan("append", rate=10.0),),
         faults=(FaultPlan("kill", 0.5, 0.5, ("replica:1",)),),
         # A busy machine can delay any request, so unavailability isn't limited.

@@ -260,8 +260,8 @@ def _apply_plan_overrides(plan: Plan, options: argparse.Namespace) -> Plan:
     if options.seed is not None:
         plan = evolve(plan, seed=options.seed)
     if options.node_timeout is not None:
-        plan = with_node_timeout(plan, max(plan.node_timeout_ms, options.node_timeout))
-        # As a directive, the node timeout isn't raised on a busy machine.
+        plan = with_node_timeout(plan, max(plan.scheduled_node_timeout_ms, options.node_timeout))
+        # The plan may also set the directive, which takes precedence over `node_timeout_ms`.
         directives = {**plan.options, "cluster-node-timeout": str(options.node_timeout)}
         plan = evolve(plan, node_timeout_ms=options.node_timeout, options=directives)
     if options.duration is not None:

@@ -231,7 +231,7 @@ def shorten_for_quick_run(plan: Plan) -> Plan:
     if sum(fault.for_s or 0 for fault in plan.faults) > QUICK_DURATION_S:
         # The faults would overlap, so shorten them too, and the node timeout that they outlast.
         share = QUICK_DURATION_S / plan.duration_s
-        return with_node_timeout(plan, int(plan.node_timeout_ms * share))
+        return with_node_timeout(plan, int(plan.scheduled_node_timeout_ms * share))
     return with_duration(plan, QUICK_DURATION_S)
 
 

@@ -141,7 +141,7 @@ class History:
 
     @property
     def node_timeout_ms(self) -> int:
-        return self.plan.node_timeout_ms
+        return self.plan.scheduled_node_timeout_ms
 
     def reliable_final_reads(self) -> dict[str, FinalRead]:
         """Return the final read of each key whose state is reliable.

@@ -51,6 +51,7 @@ TARGET_KINDS_WITHOUT_NUMBER: Final = (
 #: The kinds that can be chosen at random.
 RANDOM_FAULT_KINDS: Final = ("kill", "pause", "partition", "slow", "migrate", "failover")
 ANOMALY_TOLERANCE_LEVELS: Final = ("none", "expected", "any")
+_DEFAULT_NODE_TIMEOUT_MS: Final = 1000
 
 
 class BadPlanError(Exception):
@@ -122,7 +123,8 @@ class Plan:
     duration_s: float = 10.0
     primaries: int = 3
     replicas: int = 1
-    node_timeout_ms: int = 1000
+    #: None means the default, which is raised on a busy machine.
+    node_timeout_ms: int | None = None
     seed: int = 0
     options: Mapping[str, str] = Factory(dict)
     workloads: tuple[WorkloadPlan, ...] = ()
@@ -132,6 +134,11 @@ class Plan:
     operation_timeout_ms: int = 1000
     #: See the argument of `LocalCluster`.
     like_redis: bool = False
+
+    @property
+    def scheduled_node_timeout_ms(self) -> int:
+        """The node timeout that the times of the faults and the limits on outages assume."""
+        return self.node_timeout_ms or _DEFAULT_NODE_TIMEOUT_MS
 
     @property
     def has_fast_failover(self) -> bool:
@@ -391,7 +398,7 @@ def plan_from_dict(value: object) -> Plan:
         primaries=table.pop_optional("primaries", _integer_parser(1, 1000), defaults.primaries),
         replicas=table.pop_optional("replicas", _integer_parser(0, 10), defaults.replicas),
         node_timeout_ms=table.pop_optional(
-            "node_timeout_ms", _integer_parser(100, 600_000), defaults.node_timeout_ms
+            "node_timeout_ms", _as_optional_parser(_integer_parser(100, 600_000)), None
         ),
         seed=table.pop_optional("seed", _integer_parser(0, 2**32 - 1), defaults.seed),
         like_redis=table.pop_optional("like_redis", _parse_bool, defaults.like_redis),
@@ -446,7 +453,8 @@ def with_duration(plan: Plan, duration_s: float) -> Plan:
 
 def with_node_timeout(plan: Plan, node_timeout_ms: int) -> Plan:
     """Change a plan's node timeout, and scale its faults and outage limits proportionally."""
-    share, guarantees = node_timeout_ms / plan.node_timeout_ms, plan.guarantees
+    share = node_timeout_ms / plan.scheduled_node_timeout_ms
+    guarantees = plan.guarantees
 
     def more(limit_s: float | None) -> float | None:
         return None if limit_s is None else limit_s * share

@@ -7,6 +7,8 @@ from typing import Final
 import attrs
 
 from .checkers.availability import MIN_GAP_MS, AvailabilityGap
+from .checkers.fault_effects import FaultEffect
+from .checkers.loss_windows import PARTITION_FAULTS
 from .history import FaultSpan, History, node_name, plan_to_dict
 from .plan import Guarantees, Plan
 from .targets import CLIENTS_PSEUDO_NODE_INDEX
@@ -58,7 +60,7 @@ def describe_setup(history: History) -> str:
         return f"{history.node_count} nodes with their own settings, seed {plan.seed}"
     is_fast = history.server == "clustrio" and plan.has_fast_failover
     failover = "fast failover" if is_fast else "fails over like Redis"
-    timeout = f"node timeout {plan.node_timeout_ms} ms"
+    timeout = f"node timeout {history.node_timeout_ms} ms"
     return f"{describe_shape(plan)}, {failover}, {timeout}, seed {plan.seed}"
 
 
@@ -94,20 +96,30 @@ def fault_rows(history: History, verdict: Verdict) -> list[tuple[str, ...]]:
             judgment = (
                 f"{effect.forbidden_losses:,} NOT allowed" if effect.forbidden_losses else "allowed"
             )
-            lost, remedy = f"{effect.lost_writes:,} ({judgment})", _remedy_for_loss(history)
+            lost = f"{effect.lost_writes:,} ({judgment})"
+            remedy = _remedy_for_loss(history, effect)
         rows.append((f"{fault.start_ms / 1000:.1f} s", label, outage, lost, remedy))
     if rest := verdict.stats.lost_writes - sum(each.lost_writes for each in verdict.fault_effects):
         rows.append(("", "no fault", "", f"{rest:,} (unexplained)", ""))
     return rows
 
 
-def _remedy_for_loss(history: History) -> str:
-    """Return the missing settings with which no fault loses an acknowledged write."""
+def _remedy_for_loss(history: History, effect: FaultEffect) -> str:
+    """Return the missing settings with which the fault loses no acknowledged write."""
     if history.server != "clustrio":
         return "Clustrio's durable shards"
     names = ("cluster-durable", "appendonly")
     missing = [f"{name} yes" for name in names if history.plan.options.get(name) != "yes"]
-    return ", ".join(missing) or "no setting; please report this"
+    if not missing:
+        return "no setting; please report this"
+    durable = ", ".join(missing)
+    fault = effect.fault
+    heals_in_time = (
+        fault.kind in PARTITION_FAULTS and fault.end_ms - fault.start_ms < history.node_timeout_ms
+    )
+    if effect.caused_fast_failover and heals_in_time:
+        return f"cluster-fast-failover no; or {durable}"
+    return durable
 
 
 def _align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
@@ -116,7 +128,7 @@ def _align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def headline(verdict: Verdict) -> str:
-    """Summarize in two sentences what users of the cluster noticed."""
+    """Summarize what users of the cluster noticed."""
     outages = _outage_periods(verdict.gaps)
     longest_s = max((end_ms - start_ms for start_ms, end_ms in outages), default=0.0) / 1000
     stats = verdict.stats
@@ -141,6 +153,13 @@ def headline(verdict: Verdict) -> str:
         return (
             f"{noticed}. {lost}, {stats.lost_unexplained:,} of them not explained by asynchronous "
             "replication."
+        )
+    effects = verdict.fault_effects
+    if count := sum(each.lost_writes for each in effects if each.caused_fast_failover):
+        return (
+            f"{noticed}. {lost}, {count:,} of them in a failover before the node timeout. With "
+            "'cluster-fast-failover no', a short partition loses no writes, but a long one loses "
+            "more."
         )
     return f"{noticed}. {lost}, as asynchronous replication allows."
 

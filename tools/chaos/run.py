@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 import trio
+from attrs import evolve
 
 from ...node.client.nodes import parse_nodes
 from ...slots.address import Address
@@ -58,6 +59,8 @@ def run_plan(
     Without `presets`, directives that the plan does not name have their defaults.
     """
     plan = expand_random_faults(plan)
+    requested_ms = int(plan.options.get("cluster-node-timeout", 0)) or plan.node_timeout_ms
+    scheduled_ms = plan.scheduled_node_timeout_ms
     cluster = LocalCluster(
         plan.primaries,
         plan.replicas,
@@ -65,21 +68,20 @@ def run_plan(
         server=server,
         mix=mix,
         like_redis=plan.like_redis,
-        node_timeout_ms=int(plan.options.get("cluster-node-timeout", 0)) or None,
+        node_timeout_ms=requested_ms,
         seed=plan.seed,
         options=plan.options,
-        _internal=InternalOptions(
-            uses_test_presets=presets, default_node_timeout_ms=plan.node_timeout_ms
-        ),
+        _internal=InternalOptions(uses_test_presets=presets, default_node_timeout_ms=scheduled_ms),
     )
     # Unlike `with cluster`, this doesn't raise an error after a crash, which the history reports.
     with closing(cluster.start()):
-        if cluster.node_timeout_ms != plan.node_timeout_ms:
+        if requested_ms is None and cluster.node_timeout_ms != scheduled_ms:
             progress(
                 f"the machine is busy, so the node timeout is {cluster.node_timeout_ms} ms instead "
-                f"of {plan.node_timeout_ms} ms, and faults take proportionally longer"
+                f"of {scheduled_ms} ms, and faults take proportionally longer"
             )
             plan = with_node_timeout(plan, cluster.node_timeout_ms)
+        plan = evolve(plan, node_timeout_ms=cluster.node_timeout_ms)
         if plan.faults and plan.has_fast_failover and server is None:
             progress("waiting until the nodes are ready for a fast failover")
             cluster.wait_for_fast_failover_ready()

@@ -149,7 +149,7 @@ def check_history(history: History) -> Verdict:
         tuple(gaps),
         tuple(failovers),
         tuple(split_brain_periods),
-        tuple(find_fault_effects(history, gaps, losses.losses)),
+        tuple(find_fault_effects(history, gaps, failovers, losses.losses)),
         count_missed_steps(history),
     )
 

@@ -65,9 +65,7 @@ def lasting_differences(plan: Plan, logs: Path) -> list[str]:
 @pytest.mark.parametrize("plan_seed", range(1, 41))
 def test_random_plan_costs_no_more_than_on_redis(plan_seed: int, tmp_path: Path) -> None:
     plan = plan_from_seed(plan_seed, DURATION_S)
-    # As a directive, the node timeout isn't raised on a busy machine.
-    options = {**plan.options, "cluster-node-timeout": str(NODE_TIMEOUT_MS)}
-    plan = evolve(plan, node_timeout_ms=NODE_TIMEOUT_MS, options=options)
+    plan = evolve(plan, node_timeout_ms=NODE_TIMEOUT_MS)
     if found := lasting_differences(plan, tmp_path / "default"):
         like_redis = evolve(plan, like_redis=True)
         remaining = lasting_differences(like_redis, tmp_path / "like-redis")

@@ -158,7 +158,7 @@ def test_node_timeout_option_never_shortens_faults(timeout_ms: int, fault_s: int
         make_parser().parse_args(["run", "outages", f"--node-timeout={timeout_ms}"])
     )
     assert (plan.node_timeout_ms, plan.faults[0].for_s) == (timeout_ms, fault_s)
-    assert plan.options["cluster-node-timeout"] == str(timeout_ms), "even on a busy machine"
+    assert plan.options["cluster-node-timeout"] == str(timeout_ms)
 
 
 def test_unknown_chaos_plan_name_error_lists_available_plans() -> None:
@@ -202,7 +202,7 @@ def test_chaos_plan_without_random_faults_table_gets_no_random_faults() -> None:
 
 def test_longer_node_timeout_scales_faults_and_downtime_limits_of_chaos_plan() -> None:
     plan = load_plan("kill")
-    slower = with_node_timeout(plan, 4 * plan.node_timeout_ms)
+    slower = with_node_timeout(plan, 4 * plan.scheduled_node_timeout_ms)
     assert slower.node_timeout_ms == 4000
     assert (slower.guarantees.unavailable_s, slower.guarantees.failover_s) == (20, 20)
     assert slower.guarantees.split_brain_s == plan.guarantees.split_brain_s

@@ -14,6 +14,7 @@ from clustrio.tools.chaos.plan import Guarantees
 from clustrio.tools.chaos.report import (
     abbreviate_node_names,
     describe_fault,
+    fault_rows,
     headline,
     json_report,
     text_report,
@@ -265,3 +266,42 @@ def test_chaos_report_title_has_colon_only_if_plan_has_description(
     run_history.plan = evolve(run_history.plan, description=description)
     title = f"{run_history.plan.name} on {run_history.server}{ending}"
     assert title in text_report(run_history, check_history(run_history)).splitlines()
+
+
+def partition_history(timeout_ms: int, healed_ms: int) -> History:
+    """Return a run that loses two writes to a failover 1.5 s after the start of a partition."""
+    run_history = failover_history()
+    run_history.plan = evolve(run_history.plan, node_timeout_ms=timeout_ms)
+    run_history.faults = [fault_span("isolate", 1000, healed_ms)]
+    run_history.operations.append(write_op("<k>", 3, 1700))
+    return run_history
+
+
+@pytest.mark.parametrize(("healed_ms", "is_preventable"), [(5000, True), (31_000, False)])
+def test_report_names_failover_before_node_timeout_as_cause_of_loss(
+    healed_ms: int, is_preventable: bool
+) -> None:
+    run_history = partition_history(15_000, healed_ms)
+    verdict = check_history(run_history)
+    assert "2 of them in a failover before the node timeout" in headline(verdict)
+    assert "cluster-fast-failover no" in headline(verdict)
+    assert "asynchronous replication" not in headline(verdict)
+    (row,) = fault_rows(run_history, verdict)
+    assert "cluster-durable yes" in row[-1]
+    # Waiting for the timeout would lose even more writes in the long partition.
+    assert ("cluster-fast-failover no" in row[-1]) == is_preventable
+
+
+@pytest.mark.parametrize(
+    ("server", "like_redis", "timeout_ms"),
+    [("clustrio", False, 1000), ("clustrio", True, 15_000), ("redis-server", False, 15_000)],
+)
+def test_report_does_not_blame_fast_failover_if_it_was_off_or_the_timeout_had_passed(
+    server: str, like_redis: bool, timeout_ms: int
+) -> None:
+    run_history = partition_history(timeout_ms, 5000)
+    run_history.server = server
+    run_history.plan = evolve(run_history.plan, like_redis=like_redis)
+    text = text_report(run_history, check_history(run_history))
+    assert "as asynchronous replication allows" in text
+    assert "cluster-fast-failover" not in text

@@ -17,7 +17,7 @@ from clustrio.tools.chaos.history import (
     history_to_json_lines,
     parse_history_untrusted,
 )
-from clustrio.tools.chaos.plan import FaultPlan, Guarantees, Plan, WorkloadPlan
+from clustrio.tools.chaos.plan import FaultPlan, Guarantees, Plan, WorkloadPlan, plan_from_dict
 from clustrio.tools.chaos.run import run_load_on_existing_cluster, run_plan
 from clustrio.tools.chaos.verdict import check_history
 from clustrio.tools.local.cluster import LocalCluster
@@ -44,7 +44,6 @@ def make_short_plan(plan: Plan, duration_s: float, *faults: FaultPlan) -> Plan:
         duration_s=duration_s,
         faults=faults,
         like_redis=True,
-        node_timeout_ms=800,
         operation_timeout_ms=400,
         guarantees=Guarantees(converge_s=30),
     )
@@ -172,3 +171,23 @@ def test_replaced_primary_is_only_a_split_brain_while_it_answers_requests(
     stats = check_history(run_plan(plan, mode="threads")).stats
     assert stats.primary_changes >= 1
     assert (stats.split_brain_s > 0.5) == (answers != "nothing")
+
+
+@pytest.mark.parametrize(
+    ("settings", "timeout_ms"),
+    [
+        ({}, 3000),
+        ({"node_timeout_ms": 1000}, 1000),
+        ({"options": {"cluster-node-timeout": 2000}}, 2000),
+    ],
+)
+def test_busy_machine_only_raises_node_timeout_that_plan_does_not_set(
+    monkeypatch: pytest.MonkeyPatch, settings: dict[str, object], timeout_ms: int
+) -> None:
+    monkeypatch.setattr("clustrio.tools.local.cluster_lifecycle.timeout_scale_factor", lambda: 3)
+    shape = {"name": "one node", "duration_s": 0.5, "primaries": 1, "replicas": 0}
+    plan = with_light_load(plan_from_dict(shape | settings))
+    progress: list[str] = []
+    history = run_plan(plan, mode="threads", progress=progress.append)
+    assert history.node_timeout_ms == timeout_ms
+    assert any("the machine is busy" in line for line in progress) == (not settings)

@@ -6,7 +6,13 @@ from math import inf
 from attrs import frozen
 
 from ..history import FaultSpan, History
-from .availability import MIN_GAP_MS, AvailabilityGap, has_spared_primary, total_duration_s
+from .availability import (
+    MIN_GAP_MS,
+    AvailabilityGap,
+    ObservedFailover,
+    has_spared_primary,
+    total_duration_s,
+)
 from .base import is_guarantee_violated
 from .lost_writes import LostWrite
 
@@ -23,10 +29,15 @@ class FaultEffect:
     forbidden_losses: int
     #: Whether the fault hit a primary, but the run didn't test a failover with it.
     caused_no_failover: bool
+    #: Whether Clustrio replaced a primary before the node timeout.
+    caused_fast_failover: bool
 
 
 def find_fault_effects(
-    history: History, gaps: Sequence[AvailabilityGap], losses: Iterable[LostWrite]
+    history: History,
+    gaps: Sequence[AvailabilityGap],
+    failovers: Sequence[ObservedFailover],
+    losses: Iterable[LostWrite],
 ) -> list[FaultEffect]:
     """Return the effect of each fault, in chronological order."""
     faults = sorted(history.faults, key=lambda fault: fault.start_ms)
@@ -48,10 +59,23 @@ def find_fault_effects(
             for cause, is_excused in causes
             if cause is fault
         ]
-        counts = len(violations), sum(violations)
-        is_spared = has_spared_primary(history, fault)
-        effects.append(FaultEffect(fault, round(outage_s, 2), *counts, is_spared))
+        effect = FaultEffect(
+            fault,
+            outage_s=round(outage_s, 2),
+            lost_writes=len(violations),
+            forbidden_losses=sum(violations),
+            caused_no_failover=has_spared_primary(history, fault),
+            caused_fast_failover=any(
+                each.start_ms == fault.start_ms and _is_fast(each, history) for each in failovers
+            ),
+        )
+        effects.append(effect)
     return effects
+
+
+def _is_fast(failover: ObservedFailover, history: History) -> bool:
+    is_enabled = history.server == "clustrio" and history.plan.has_fast_failover
+    return is_enabled and failover.end_ms - failover.start_ms < history.node_timeout_ms
 
 
 def _overlaps(gap: AvailabilityGap, fault: FaultSpan) -> bool:
