@@ -96,7 +96,8 @@ def fault_rows(history: History, verdict: Verdict) -> list[tuple[str, ...]]:
             judgment = (
                 f"{effect.forbidden_losses:,} NOT allowed" if effect.forbidden_losses else "allowed"
             )
-            lost = f"{effect.lost_writes:,} ({judgment})"
+            period = f" in {effect.lost_writes_s:.2f} s" if effect.lost_writes_s else ""
+            lost = f"{effect.lost_writes:,}{period} ({judgment})"
             remedy = _remedy_for_loss(history, effect)
         rows.append((f"{fault.start_ms / 1000:.1f} s", label, outage, lost, remedy))
     if rest := verdict.stats.lost_writes - sum(each.lost_writes for each in verdict.fault_effects):

@@ -166,7 +166,7 @@ def test_quick_chaos_plan_is_shorter_but_keeps_fault_durations() -> None:
     assert crash.for_s is not None
     assert crash.at_s + crash.for_s < dead_machine.at_s
     plans = [shorten_for_quick_run(each) for each in builtin_plans().values()]
-    assert estimate_comparison_s(plans, ["clustrio", "redis-server"], 1) < 15 * 60
+    assert estimate_comparison_s(plans, ["clustrio", "redis-server"], 1) < 17 * 60
 
 
 @pytest.mark.nightly

@@ -305,3 +305,8 @@ def test_report_does_not_blame_fast_failover_if_it_was_off_or_the_timeout_had_pa
     text = text_report(run_history, check_history(run_history))
     assert "as asynchronous replication allows" in text
     assert "cluster-fast-failover" not in text
+
+
+def test_report_shows_seconds_from_first_to_last_lost_write_of_fault() -> None:
+    run_history = partition_history(15_000, 5000)
+    assert "2 in 0.75 s (allowed)" in text_report(run_history, check_history(run_history))

@@ -25,6 +25,8 @@ class FaultEffect:
     #: How long any shard was unavailable. Faults that overlap report the same outage.
     outage_s: float
     lost_writes: int
+    #: The time from the acknowledgment of the first lost write to that of the last.
+    lost_writes_s: float
     #: How many of these losses violate the plan's guarantees.
     forbidden_losses: int
     #: Whether the fault hit a primary, but the run didn't test a failover with it.
@@ -41,7 +43,7 @@ def find_fault_effects(
 ) -> list[FaultEffect]:
     """Return the effect of each fault, in chronological order."""
     faults = sorted(history.faults, key=lambda fault: fault.start_ms)
-    causes = [(_cause_of(loss, faults), loss.excusing_window is not None) for loss in losses]
+    causes = [(_cause_of(loss, faults), loss) for loss in losses]
     tolerance, effects = history.plan.guarantees.lost_writes, []
     for fault in faults:
         next_ms = min(
@@ -54,15 +56,18 @@ def find_fault_effects(
             for gap in gaps
             if _overlaps(gap, fault) and not any(_overlaps(gap, each) for each in likelier_causes)
         )
+        lost = [loss for cause, loss in causes if cause is fault]
         violations = [
-            is_guarantee_violated(tolerance, is_excused=is_excused)
-            for cause, is_excused in causes
-            if cause is fault
+            is_guarantee_violated(tolerance, is_excused=loss.excusing_window is not None)
+            for loss in lost
         ]
+        acknowledged_ms = [loss.operation.end_ms for loss in lost]
+        lost_ms = max(acknowledged_ms) - min(acknowledged_ms) if lost else 0.0
         effect = FaultEffect(
             fault,
             outage_s=round(outage_s, 2),
-            lost_writes=len(violations),
+            lost_writes=len(lost),
+            lost_writes_s=round(lost_ms / 1000, 2),
             forbidden_losses=sum(violations),
             caused_no_failover=has_spared_primary(history, fault),
             caused_fast_failover=any(
