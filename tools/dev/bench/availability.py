@@ -1,7 +1,8 @@
 """Measures how long faults and maintenance interrupt a cluster, and a redis-py application.
 
 Each trial has a new cluster of three shards with one replica each. A fault yields two kinds of
-figures: the time until the replica accepts a write, and the waits of the application.
+figures: the time until the replica accepts a write, and the waits of the application. A
+partition yields the seconds of acknowledged writes that are lost, as `clustrio chaos` reports them.
 """
 
 import statistics
@@ -17,6 +18,10 @@ from redis.backoff import ConstantBackoff
 from redis.exceptions import RedisClusterException, RedisError
 from redis.retry import Retry
 
+from clustrio.tools.chaos.cli import load_plan
+from clustrio.tools.chaos.plan import FaultPlan
+from clustrio.tools.chaos.run import run_plan
+from clustrio.tools.chaos.verdict import check_history
 from clustrio.tools.common.wire import Argument, Reply
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import LocalServerError
@@ -57,6 +62,9 @@ from .servers import CLUSTRIO, REDIS, VALKEY
 ROLLING_UPGRADE: Final = "Rolling upgrade"
 RESHARD: Final = "Reshard"
 SHORT_NODE_TIMEOUT_MS: Final = 1000
+_PARTITIONS_PLAN: Final = load_plan("partitions")
+#: The faults of that plan, by the name of their case.
+PARTITIONS: Final = {f"Partition of {fault.for_s:g} s": fault for fault in _PARTITIONS_PLAN.faults}
 _ZONE_CASE: Final = "Loss of a zone"
 _ZONE_SHARD_COUNT: Final = 15
 _ZONE_COUNT: Final = 3
@@ -259,11 +267,38 @@ def _measure_zone(setup: Setup) -> Iterator[Sample]:
             yield run_in_namespace(_lose_zone)
 
 
+def run_partition(fault: FaultPlan, server_name: str, server: ClusterServer) -> Sample:
+    """Run one fault of the chaos plan in a new cluster."""
+    assert fault.for_s is not None
+    plan = evolve(
+        _PARTITIONS_PLAN,
+        faults=(evolve(fault, at_s=SETTLE_S),),
+        duration_s=SETTLE_S + fault.for_s,
+    )
+    verdict = check_history(run_plan(plan, server=server, presets=False))
+    if not verdict.has_passed:
+        raise LocalServerError(f"the partition failed on {server_name}: {verdict.violations}")
+    (effect,) = verdict.fault_effects
+    metrics = {"lost_writes": effect.lost_writes, "lost_writes_s": effect.lost_writes_s}
+    return Sample(server_name, metrics)
+
+
+def _measure_partition(setup: Setup, fault: FaultPlan) -> Iterator[Sample]:
+    trials = 1 if setup.is_quick else _TRIALS
+    for name, server in cluster_servers(setup).items():
+        calls = [partial(run_partition, fault, name, server)] * trials
+        # Redis and Valkey are nearly idle while they wait for the node timeout.
+        with ThreadPoolExecutor(1 if name == CLUSTRIO else trials) as pool:
+            yield from pool.map(run_in_namespace, calls)
+
+
 def _cases(setup: Setup) -> Iterator[Case]:
     require_program("nft", "nftables")
     for event in EVENTS:
         yield Case(event.name, partial(_measure_event, setup, event))
     yield Case(_ZONE_CASE, partial(_measure_zone, setup))
+    for name, fault in PARTITIONS.items():
+        yield Case(name, partial(_measure_partition, setup, fault))
 
 
 def _publish_failovers(results: SectionResults) -> Iterator[Publication]:
@@ -340,7 +375,7 @@ def _violations(results: SectionResults) -> Iterator[str]:
 AVAILABILITY: Final = Section(
     "availability",
     "failover times, and how long faults and maintenance interrupt redis-py",
-    25,
+    30,
     _cases,
     _publish,
     _violations,

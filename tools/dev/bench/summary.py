@@ -5,7 +5,7 @@ from typing import Final
 
 from attrs import frozen
 
-from .availability import SHORT_NODE_TIMEOUT_MS, Event
+from .availability import PARTITIONS, SHORT_NODE_TIMEOUT_MS, Event
 from .comparison import format_cost
 from .harness import FAULTS, format_seconds
 from .results import SectionResults
@@ -63,6 +63,13 @@ _ROWS: Final = (
         "bytes",
     ),
     *map(_failover_row, FAULTS),
+    _Row(
+        "Acknowledged writes lost in a partition of 4 s / 30 s",
+        "availability",
+        tuple(PARTITIONS),
+        "lost_writes_s",
+        "s",
+    ),
 )
 
 

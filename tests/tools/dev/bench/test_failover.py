@@ -6,7 +6,13 @@ import pytest
 
 from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.dev.bench import availability
-from clustrio.tools.dev.bench.availability import AVAILABILITY, EVENTS, Event, downtime_s
+from clustrio.tools.dev.bench.availability import (
+    AVAILABILITY,
+    EVENTS,
+    PARTITIONS,
+    Event,
+    downtime_s,
+)
 from clustrio.tools.dev.bench.gossip_scale import simulate
 from clustrio.tools.dev.bench.harness import DEAD_MACHINE, DURABLE, HUNG_PROCESS
 from clustrio.tools.dev.bench.lost_writes import FAULTS, LOST_WRITES, Fault, run_trial
@@ -74,6 +80,15 @@ def test_simulated_dead_machine_and_crash_take_less_than_node_timeout() -> None:
 def test_only_failover_trial_with_hung_process_measures_node_timeout(fault: str) -> None:
     sample = run_in_namespace(partial(availability.run_trial, Event(fault), CLUSTRIO, None, 100))
     assert (sample.metrics["outage_s"] > 14) == (fault == HUNG_PROCESS)
+
+
+@pytest.mark.slow
+@pytest.mark.nightly
+@pytest.mark.nftables
+def test_short_partition_loses_the_writes_of_one_lease() -> None:
+    fault = PARTITIONS["Partition of 4 s"]
+    sample = run_in_namespace(partial(availability.run_partition, fault, CLUSTRIO, None))
+    assert 0 < sample.metrics["lost_writes_s"] < 2.5
 
 
 @pytest.mark.parametrize(
