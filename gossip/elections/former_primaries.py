@@ -50,7 +50,7 @@ def record_vote(turn: GossipTurn, candidate: Node, *, is_early: bool) -> None:
 def expire_new_primaries(turn: GossipTurn) -> None:
     """Stop regarding a primary as new once it has shown a sign of life after the time limit."""
     duration_ms = max(turn.config.node_timeout_ms, _NEW_PRIMARY_MIN_MS)
-    for node_id in new_primary_ids(turn.state):
+    for node_id in sorted(new_primary_ids(turn.state)):
         if _may_have_won_unnoticed(turn.state, node_id):
             continue
         node = turn.state.slot_owners.get(node_id)
