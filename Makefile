@@ -62,10 +62,10 @@ MAIN_TESTS := $(addprefix tests/,gossip mutants slots test_one_cluster.py test_s
 	$(addprefix tests/node/,cluster dispatch migration persistence replication resp) \
 	$(patsubst %,tests/node/commands/test_%.py,hashes keys lists pubsub sets streams strings zsets)
 # The packages that `make coverage` measures, and their in-process and simulated tests.
-COVERED := gossip slots node/cluster node/durable node/planning node/migration node/replication
+COVERED := gossip slots node/cluster node/durable node/planner node/migration node/replication
 COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migration tests/node/replication tests/sim/cluster
 # The tests in which the gossip, durable and sentinel simulators must find their own planted bugs.
-PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/gossip/durable/test_hunts.py tests/tools/sentinel/test_sim.py
+PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/node/durable/raft/test_hunts.py tests/tools/sentinel/test_sim.py
 # The other packages with which our pytest plugin is tested.
 PLUGIN_TEST_PACKAGES := fakeredis freezegun pytest-asyncio pytest-redis rq
 EARLIER := build/earlier

@@ -7,11 +7,11 @@ error messages match Redis.
 from collections.abc import Callable
 from typing import Final
 
+from . import durable_shard, planner_transport
 from .actions import epochs, open_slots
 from .actions.failover_attempts import end_election, end_manual_failover
 from .actions.packets import send_shard_message
 from .actions.roles import become_primary, become_replica
-from .durable import durable_shard
 from .elections import failback, manual_failover
 from .failure_detection.failure import count_failure_reports
 from .membership.handshake import try_start_handshake
@@ -22,7 +22,6 @@ from .model.state import Node, slots_in
 from .model.storage import new_node_id
 from .model.turn import GossipTurn
 from .ownership import polls, setslot, slot_ownership
-from .planner import planner_transport
 from .protocol.messages import Publish
 
 

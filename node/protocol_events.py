@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, TypeAlias
 from attrs import frozen
 
 if TYPE_CHECKING:
-    from ..gossip.durable.records import ConfigEntry
-    from ..gossip.durable.turn import Event as MemberEvent
-    from ..gossip.durable.wire import BusMessage
     from ..gossip.model.events import Event as GossipEvent
     from ..gossip.protocol.messages import NodeId
+    from .durable.raft.records import ConfigEntry
+    from .durable.raft.turn import Event as MemberEvent
+    from .durable.raft.wire import BusMessage
 
 
 @frozen

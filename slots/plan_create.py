@@ -19,7 +19,7 @@ from .address import Address
 from .arithmetic import round_half_away, to_float32
 from .hashing import SLOT_COUNT
 from .plan_moves import PlanError
-from .planner.shape import Location, colocation_penalty, placement_penalty
+from .shape import Location, colocation_penalty, placement_penalty
 
 
 @frozen

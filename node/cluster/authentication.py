@@ -38,7 +38,7 @@ from ...gossip.protocol.signing import (
     should_sign_links,
 )
 from ...slots.address import Address
-from ..client.node_login import (
+from ..cluster_client.node_login import (
     HANDSHAKE_LINE_BYTES_MAX,
     LOGIN_AS_NEW_CLIENT,
     LOGIN_AS_NODE,

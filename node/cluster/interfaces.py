@@ -64,7 +64,7 @@ class ClusterListener(Protocol):
 
 
 class Planning(Protocol):
-    """The planner of a node with `cluster-join` (`node/planning`)."""
+    """The planner of a node with `cluster-join` (`node/planner`)."""
 
     @property
     def is_idle_spare(self) -> bool:

@@ -8,7 +8,7 @@ from ..dispatch.process import Process
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR, CommandError
-from ..observe.traffic import TrafficStats
+from ..info.traffic import TrafficStats
 from ..persistence.loading import LoadingState
 from ..resp.encoder import OK
 from .container_commands import declare_container_command

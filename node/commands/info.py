@@ -3,7 +3,7 @@
 from ..config.syntax import decode_lossless
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
-from ..observe.registry import InfoRegistry
+from ..info.registry import InfoRegistry
 
 
 @command("INFO [section...]", "loading stale", group="server", categories="dangerous")

@@ -7,8 +7,8 @@ from ..dispatch.latency import SpikeStats, draw_spikes
 from ..dispatch.registry import Command, command, since
 from ..dispatch.session import Session
 from ..errors import CommandError, as_c_string
-from ..observe.percentiles import cumulative_histogram
-from ..observe.traffic import all_commands_and_subcommands
+from ..info.percentiles import cumulative_histogram
+from ..info.traffic import all_commands_and_subcommands
 from ..resp.encoder import integer
 from .container_commands import declare_container_command
 

@@ -10,7 +10,7 @@ from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR
-from ..observe.sections_data import MemoryReport, memory_report, ratio_and_difference
+from ..info.sections_data import MemoryReport, memory_report, ratio_and_difference
 from ..resp.encoder import OK, integer
 from ..scripting.functions import Functions
 from ..scripting.scripts import ScriptCache

@@ -8,7 +8,7 @@ from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command_group, since
 from ..dispatch.session import ClientKind, Session
 from ..errors import LOADING, MUST_BE_POSITIVE, NOT_AN_INTEGER, SYNTAX_ERROR, CommandError
-from ..observe.replication_section import role_reply
+from ..info.replication_section import role_reply
 from ..persistence.status import AofState, Persistence
 from ..replication.failover import FailoverState
 from ..replication.primary import ConnectedReplica

@@ -1,1 +1,1 @@
-"""Connects `gossip.durable` to a node's replication stream, files and clients."""
+"""Connects `node.durable.raft` to a node's replication stream, files and clients."""

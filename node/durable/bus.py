@@ -7,8 +7,15 @@ other shards, voting in their elections without storing their data.
 from typing import Final, Protocol
 
 from ...gossip.actions.epochs import MAX_EPOCH_INCREASE
-from ...gossip.durable.encoding import parse_id
-from ...gossip.durable.messages import (
+from ...gossip.model.commands import SendShardMessage
+from ...gossip.model.nodes_conf import is_node_id
+from ...gossip.protocol.messages import NodeId
+from ..data.propagation import encode_command
+from ..dispatch.context import NodeContext
+from ..protocol_events import ShardMessageSent
+from .ports import ClusterPort
+from .raft.encoding import parse_id
+from .raft.messages import (
     Ack,
     AttachReply,
     AttachRequest,
@@ -19,21 +26,8 @@ from ...gossip.durable.messages import (
     VoteRequest,
     WitnessUpdate,
 )
-from ...gossip.durable.wire import (
-    BusMessage,
-    WitnessOffered,
-    WitnessWanted,
-    encode_message,
-    parse_message,
-)
-from ...gossip.durable.witness import handle_as_witness
-from ...gossip.model.commands import SendShardMessage
-from ...gossip.model.nodes_conf import is_node_id
-from ...gossip.protocol.messages import NodeId
-from ..data.propagation import encode_command
-from ..dispatch.context import NodeContext
-from ..protocol_events import ShardMessageSent
-from .ports import ClusterPort
+from .raft.wire import BusMessage, WitnessOffered, WitnessWanted, encode_message, parse_message
+from .raft.witness import handle_as_witness
 from .storage import ShardStorage
 
 #: Bounded because a peer could send arbitrary shard IDs.

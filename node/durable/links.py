@@ -15,11 +15,6 @@ memory while loading the snapshot, unless there isn't enough memory for both.
 
 from functools import partial
 
-from ...gossip.durable.encoding import parse_id
-from ...gossip.durable.messages import Ack, AttachReply, AttachRequest
-from ...gossip.durable.records import term_end_positions
-from ...gossip.durable.state import MemberState
-from ...gossip.durable.wire import BusMessage, encode_message, parse_message
 from ...gossip.model.nodes_conf import is_node_id
 from ...gossip.protocol.messages import NodeId
 from ..dispatch.session import Session
@@ -30,6 +25,11 @@ from ..replication.primary import ConnectedReplica
 from ..replication.replica import LinkError
 from ..replication.state import Replication
 from .bus import encode_ack
+from .raft.encoding import parse_id
+from .raft.messages import Ack, AttachReply, AttachRequest
+from .raft.records import term_end_positions
+from .raft.state import MemberState
+from .raft.wire import BusMessage, encode_message, parse_message
 from .shard import Shard
 from .storage import parse_shard_record
 

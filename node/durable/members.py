@@ -7,19 +7,6 @@ planner, never for being down.
 
 from typing import Final
 
-from ...gossip.durable.membership_changes import (
-    DISMISS_WITNESS_FIRST_ERROR,
-    MEMBER_STILL_REACHABLE_ERROR,
-    AddMember,
-    AddShardSlots,
-    ReleaseDisputedSlots,
-    RemoveMember,
-    SetWitness,
-    ShardChange,
-)
-from ...gossip.durable.records import ShardConfig
-from ...gossip.durable.state import MemberState
-from ...gossip.durable.wire import WitnessWanted
 from ...gossip.model.commands import (
     AddSlots,
     BecomeShardPrimary,
@@ -40,10 +27,23 @@ from ...gossip.model.commands import (
 )
 from ...gossip.model.state import Node, slots_in
 from ...gossip.protocol.messages import NodeFlag, NodeId
-from ...slots.planner.shape import DurableMembership, Location, placement_penalty
+from ...slots.shape import DurableMembership, Location, placement_penalty
 from ..dispatch.context import NodeContext
 from ..persistence.status import AofState, Persistence
 from .ports import ClusterPort
+from .raft.membership_changes import (
+    DISMISS_WITNESS_FIRST_ERROR,
+    MEMBER_STILL_REACHABLE_ERROR,
+    AddMember,
+    AddShardSlots,
+    ReleaseDisputedSlots,
+    RemoveMember,
+    SetWitness,
+    ShardChange,
+)
+from .raft.records import ShardConfig
+from .raft.state import MemberState
+from .raft.wire import WitnessWanted
 from .shard import Shard
 
 #: The maximum number of nodes asked concurrently to become the witness.

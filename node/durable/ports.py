@@ -6,13 +6,13 @@ from typing import Final, Protocol
 from attrs import frozen
 
 from ...gossip.core import GossipCore
-from ...gossip.durable.records import LogPosition
 from ...gossip.model.commands import CommandResult, Request
 from ...gossip.protocol.messages import NodeId
 from ..callbacks import do_nothing
 from ..core.loop.held_replies import DurabilityGuard
 from ..persistence.aof_positions import DurableShardLog
 from ..replication.replica import PrimaryAddress
+from .raft.records import LogPosition
 
 
 class NodesConfPort(Protocol):

@@ -1,8 +1,8 @@
 """The durable shard that this node belongs to.
 
-`gossip.durable` makes all decisions about elections, commits and voting. `Shard` turns durable mode
+`node.durable.raft` makes all decisions about elections, commits and voting. `Shard` turns durable mode
 on and off, and can be queried in either state. While the mode is on, its `driver` reports events to
-`gossip.durable` and applies the resulting decisions. `bus` exchanges messages with other nodes,
+`node.durable.raft` and applies the resulting decisions. `bus` exchanges messages with other nodes,
 `links` handles the replication links, and `members` chooses members and witnesses.
 
 A node that isn't the primary always replicates from another node, or from `NO_PRIMARY_ADDRESS`
@@ -14,13 +14,6 @@ from typing import Final
 
 from attrs import evolve
 
-from ...gossip.durable import messages
-from ...gossip.durable.core import Member
-from ...gossip.durable.encoding import parse_number, parse_shard_config
-from ...gossip.durable.handover import served_slots
-from ...gossip.durable.records import ConfigEntry, ConfigHistory, ShardConfig, truncate_history
-from ...gossip.durable.state import NEVER, HardState, Role
-from ...gossip.durable.turn import Outputs
 from ...gossip.protocol.messages import NodeId
 from ..callbacks import do_nothing
 from ..data.propagation import encode_command
@@ -33,6 +26,13 @@ from ..replication.state import GET_ACK, Replication
 from .bus import ShardBus
 from .driver import SHARD_RECORD_PREFIX, MemberDriver
 from .ports import NULL_SHARD_RUNTIME, ClusterPort, ShardRuntime
+from .raft import messages
+from .raft.core import Member
+from .raft.encoding import parse_number, parse_shard_config
+from .raft.handover import served_slots
+from .raft.records import ConfigEntry, ConfigHistory, ShardConfig, truncate_history
+from .raft.state import NEVER, HardState, Role
+from .raft.turn import Outputs
 from .slots import ShardSlots
 from .storage import (
     DurableModeRequiredError,

@@ -7,7 +7,7 @@ import zlib
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from ...gossip.durable.encoding import (
+from .raft.encoding import (
     encode_config_entry,
     encode_hard_state,
     encode_witness_state,
@@ -16,9 +16,9 @@ from ...gossip.durable.encoding import (
     parse_number,
     parse_witness_state,
 )
-from ...gossip.durable.records import ConfigEntry, ConfigHistory
-from ...gossip.durable.state import HardState
-from ...gossip.durable.witness import WitnessState
+from .raft.records import ConfigEntry, ConfigHistory
+from .raft.state import HardState
+from .raft.witness import WitnessState
 
 _KEY_PREFIX: Final = "durable-"
 _CHECKSUM_KEY: Final = "durable-checksum"

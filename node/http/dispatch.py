@@ -11,8 +11,8 @@ import hiredis
 from attrs import frozen
 
 from ...slots.address import Address
-from ..client.channel import Command, Reply
-from ..client.cluster_request import parse_redirect
+from ..cluster_client.channel import Command, Reply
+from ..cluster_client.cluster_request import parse_redirect
 from .conversation import HttpError, Response
 from .requests import CommandBackedOperation
 from .responses import build_response, commands_for_operation

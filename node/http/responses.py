@@ -8,7 +8,7 @@ from typing import Final
 import hiredis
 from xxhash import xxh3_64_hexdigest
 
-from ..client.channel import Command, Reply
+from ..cluster_client.channel import Command, Reply
 from . import requests
 from .conversation import HttpError, Response, encode_headers
 from .metrics import INFO_SECTIONS, METRICS_CONTENT_TYPE, render_metrics

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol, TypeVar
 
-from ...slots.planner.shape import AWAITS_RESTORE_WARNING
+from ...slots.shape import AWAITS_RESTORE_WARNING
 from .replica import LinkState
 
 LOADING_REASON: Final = "the node is loading its data"

@@ -9,7 +9,12 @@ from typing import Any, Final
 
 import hiredis
 
-from clustrio.node.client.nodes import ClusterNodesLine, myself_line, parse_info_fields, parse_nodes
+from clustrio.node.cluster_client.nodes import (
+    ClusterNodesLine,
+    myself_line,
+    parse_info_fields,
+    parse_nodes,
+)
 from clustrio.node.platforms import children
 from clustrio.tools.common.wire import Argument, CallError, RespConnection, connect
 from clustrio.tools.local.ports import BUS_PORT_OFFSET, reserve_port

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.node.client.nodes import parse_nodes
+from clustrio.node.cluster_client.nodes import parse_nodes
 from clustrio.tools.local.bootstrap import (
     running_node_processes,
     wait_for_agreement,

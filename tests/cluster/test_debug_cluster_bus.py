@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from clustrio.node.client.nodes import FAIL, PFAIL
+from clustrio.node.cluster_client.nodes import FAIL, PFAIL
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_while_pending

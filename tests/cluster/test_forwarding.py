@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from clustrio.node.client.replies import ReplyReader
+from clustrio.node.cluster_client.replies import ReplyReader
 from clustrio.node.dispatch.session import Session
 from clustrio.node.runtime.forwarding.forwarding import Forwarder
 from clustrio.node.runtime.forwarding.relaying import Relay

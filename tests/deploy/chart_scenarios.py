@@ -16,7 +16,7 @@ import pytest
 from attrs import evolve
 from redis.cluster import RedisCluster
 
-from clustrio.node.client.nodes import parse_info_fields
+from clustrio.node.cluster_client.nodes import parse_info_fields
 from clustrio.tools.admin.connection import Connection, ConnectionOptions
 from clustrio.tools.admin.failures import AdminError, UnreachableError
 

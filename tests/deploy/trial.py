@@ -12,8 +12,8 @@ from typing import Final
 
 from attrs import frozen
 
-from clustrio.node.client.nodes import ClusterNodesLine, myself_line, parse_nodes
-from clustrio.node.client.topology import Topology
+from clustrio.node.cluster_client.nodes import ClusterNodesLine, myself_line, parse_nodes
+from clustrio.node.cluster_client.topology import Topology
 from clustrio.slots.address import Address
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.admin.connection import Connection

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from clustrio.node.client.nodes import parse_nodes
+from clustrio.node.cluster_client.nodes import parse_nodes
 from clustrio.node.data.clock import Clock
 from clustrio.node.data.keyspace import Keyspace
 from clustrio.node.formats.rdb import RdbMetadata

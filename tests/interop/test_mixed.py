@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from clustrio.node.client.nodes import FAIL, fields_nodes_must_agree_on
+from clustrio.node.cluster_client.nodes import FAIL, fields_nodes_must_agree_on
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.bootstrap import (

@@ -17,7 +17,7 @@ import pytest
 import trio
 import trio.testing
 
-from clustrio.node.client.nodes import parse_info_fields
+from clustrio.node.cluster_client.nodes import parse_info_fields
 from clustrio.node.memory.pending_logins import PendingLogins
 from clustrio.node.runtime.clients import tls_handshakes
 from clustrio.tools.local.ports import reserve_port

@@ -13,7 +13,7 @@ from clustrio.slots.address import Address
 from clustrio.slots.hashing import SLOT_COUNT
 from clustrio.slots.plan_create import CreatePlan, PlannedReplica, plan_create, slot_ranges
 from clustrio.slots.plan_moves import PlanError
-from clustrio.slots.planner.shape import Location
+from clustrio.slots.shape import Location
 
 #: What redis-cli --cluster create prints for these numbers of primaries.
 REDIS_CLI_RANGES = {

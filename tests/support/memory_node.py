@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
-from clustrio.node.client.replies import ReplyReader
+from clustrio.node.cluster_client.replies import ReplyReader
 from clustrio.node.config import Config
 from clustrio.node.data.clock import Clock
 from clustrio.node.data.effects import OPT_IN_EVENT_CLASSES, ConsumerInterest, EffectBatch

@@ -10,8 +10,8 @@ import time
 from collections.abc import Sequence
 from typing import Final, Self
 
-from clustrio.node.client.channel import Argument, encode
-from clustrio.node.client.replies import ReplyReader, TypedReply
+from clustrio.node.cluster_client.channel import Argument, encode
+from clustrio.node.cluster_client.replies import ReplyReader, TypedReply
 from clustrio.tools.common.wire import connect
 
 Reply = TypedReply

@@ -11,7 +11,7 @@ from typing import Final
 
 from attrs import field, frozen
 
-from ...node.client.slot_migrations import SlotMigrationJob
+from ...node.cluster_client.slot_migrations import SlotMigrationJob
 from ...slots.hashing import SLOT_COUNT
 from ...slots.plan_fix import NodeView, find_ownership_disagreements
 from ...slots.slotset import SlotSet

@@ -21,8 +21,8 @@ from typing import Final
 
 from attrs import define, field, frozen
 
-from ...node.client.nodes import myself_line
-from ...node.client.slot_migrations import SlotMigrationJob, parse_migration_jobs
+from ...node.cluster_client.nodes import myself_line
+from ...node.cluster_client.slot_migrations import SlotMigrationJob, parse_migration_jobs
 from ...slots.plan_moves import SlotMove
 from ...slots.slotset import SlotSet
 from ..common.wire import Argument, Reply

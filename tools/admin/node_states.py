@@ -2,7 +2,7 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-from ...node.client.nodes import parse_info_fields
+from ...node.cluster_client.nodes import parse_info_fields
 from ..observe.changes import VOTE_REQUESTS_FIELD, VOTES_GRANTED_FIELD, ClusterSnapshot, NodeState
 from .failures import AdminError
 from .topology import Cluster, Member

@@ -12,7 +12,7 @@ from typing import Final
 
 from attrs import define, evolve, field
 
-from ...node.client.nodes import FAIL, PFAIL, ClusterNodesLine, myself_line, parse_nodes
+from ...node.cluster_client.nodes import FAIL, PFAIL, ClusterNodesLine, myself_line, parse_nodes
 from ...slots.address import Address, is_loopback_host
 from ...slots.hashing import SLOT_COUNT
 from ...slots.plan_moves import Primary

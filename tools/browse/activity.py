@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import frozen
 
-from ...node.client.nodes import parse_info_fields
+from ...node.cluster_client.nodes import parse_info_fields
 from ..admin.commands.hotkeys import parse_hotkeys_info
 from ..admin.diagnosis import maybe_read_cluster_plan
 from ..admin.failures import AdminError

@@ -10,8 +10,8 @@ from typing import Final
 
 import hiredis
 
-from ...node.client.channel import Command
-from ...node.client.replies import TypedReply
+from ...node.cluster_client.channel import Command
+from ...node.cluster_client.replies import TypedReply
 from ...node.resp.exact_parser import split_inline
 from ..admin.failures import AdminError, UnreachableError
 from ..admin.screen import Json

@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import frozen
 
-from ...node.client.channel import Command
+from ...node.cluster_client.channel import Command
 from ..admin.screen import Json
 from ..common.wire import Reply
 from .names import escape_bytes, pattern_to_glob

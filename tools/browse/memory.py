@@ -17,7 +17,7 @@ from typing import Final
 
 from attrs import define, field
 
-from ...node.client.nodes import parse_info_fields
+from ...node.cluster_client.nodes import parse_info_fields
 from ..admin.load_samples import NodeInfoSample
 from ..admin.screen import Json
 from .keys import (

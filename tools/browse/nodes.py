@@ -15,10 +15,10 @@ from typing import Final, TypeVar
 
 import hiredis
 
-from ...node.client.channel import Command
-from ...node.client.cluster_request import ClusterRequest, Done, Send
-from ...node.client.nodes import ClusterNodesLine, myself_line, parse_info_fields
-from ...node.client.topology import Topology
+from ...node.cluster_client.channel import Command
+from ...node.cluster_client.cluster_request import ClusterRequest, Done, Send
+from ...node.cluster_client.nodes import ClusterNodesLine, myself_line, parse_info_fields
+from ...node.cluster_client.topology import Topology
 from ...slots.address import Address
 from ...slots.hashing import key_slot
 from ...slots.slotset import SlotSet

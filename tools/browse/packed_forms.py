@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final
 
-from ...node.client.channel import Command
+from ...node.cluster_client.channel import Command
 from ...node.core.store.dictionaries import COMPRESSIBLE_MAX_BYTES
 from ..common.wire import Reply
 from .keys import KeyMetadata

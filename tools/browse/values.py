@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from ...node.client.channel import Command
+from ...node.cluster_client.channel import Command
 from ...slots.hashing import key_slot
 from ..admin.commands.bigkeys import LENGTH_COMMANDS
 from ..admin.failures import AdminError, ReplyError

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Final
 
-from ...node.client.nodes import parse_info_fields
+from ...node.cluster_client.nodes import parse_info_fields
 from ..admin.connection import Connection
 from ..admin.failures import AdminError, UsageError
 from ..admin.options import parse_connection_options, seed_address

@@ -11,8 +11,8 @@ from typing import Final
 
 import trio
 
-from ...node.client.cluster_request import ClusterRequest, Done, Send
-from ...node.client.topology import Topology
+from ...node.cluster_client.cluster_request import ClusterRequest, Done, Send
+from ...node.cluster_client.topology import Topology
 from ...node.runtime.clients.link import Link
 from ...slots.address import Address
 from ...slots.hashing import key_slot

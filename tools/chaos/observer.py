@@ -12,7 +12,13 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from ...node.client.nodes import FAIL, ClusterNodesLine, myself_line, parse_info_fields, parse_nodes
+from ...node.cluster_client.nodes import (
+    FAIL,
+    ClusterNodesLine,
+    myself_line,
+    parse_info_fields,
+    parse_nodes,
+)
 from ...slots.address import Address
 from ...slots.hashing import hash_tag_for_slot
 from ..observe.poller import Poller

@@ -16,7 +16,7 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from ...node.client.nodes import parse_nodes
+from ...node.cluster_client.nodes import parse_nodes
 from ...slots.address import Address
 from ...slots.hashing import key_slot
 from ..local.cluster import LocalCluster

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from operator import itemgetter
 
-from ...node.client.replies import TypedReply
+from ...node.cluster_client.replies import TypedReply
 from ...slots.hashing import hash_tag, key_slot
 from ...slots.slotset import SlotSet
 from ..admin.screen import format_count, format_size

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ...node.client.replies import TypedReply
+from ...node.cluster_client.replies import TypedReply
 
 _ITEM_NUMBER_SUFFIX_BY_TYPE: Final = {b"~": "~", b"%": "#"}
 _AGGREGATE_TYPE_NAMES: Final = {b"*": "array", b"%": "hash", b"~": "set", b">": "push"}

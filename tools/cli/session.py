@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from typing import Final
 
-from ...node.client.replies import TypedReply
+from ...node.cluster_client.replies import TypedReply
 from ...node.config.syntax import encode_lossless, split_args
 from ...node.platforms import terminal
 from . import shards

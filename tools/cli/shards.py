@@ -9,9 +9,9 @@ from contextlib import closing
 from itertools import chain
 from typing import Final
 
-from ...node.client.channel import Reply
-from ...node.client.replies import TypedReply
-from ...node.client.topology import parse_cluster_slots
+from ...node.cluster_client.channel import Reply
+from ...node.cluster_client.replies import TypedReply
+from ...node.cluster_client.topology import parse_cluster_slots
 from ...slots.address import Address
 from .connection import ClusterConnection
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from attrs import frozen
 
-from ...node.client.replies import TypedReply
+from ...node.cluster_client.replies import TypedReply
 from ...node.values.numbers import parse_float
 from ..admin.screen import CommandOutput, format_count
 from .replies import escape_unprintable, format_raw

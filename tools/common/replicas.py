@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from ...node.client.nodes import parse_info_fields
+from ...node.cluster_client.nodes import parse_info_fields
 from .wire import Reply
 
 _ACKED_OFFSET_PATTERN: Final = re.compile(r"^slave\d+:.*state=online,offset=(\d+)", re.MULTILINE)

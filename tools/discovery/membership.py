@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
-from ...node.client.nodes import ClusterNodesLine, parse_nodes
+from ...node.cluster_client.nodes import ClusterNodesLine, parse_nodes
 from ..common.wire import CallError, LocalConnection
 
 #: A node's parsed reply to CLUSTER NODES, which is empty if the node doesn't respond.

@@ -1,6 +1,6 @@
 """A minimal trio cluster client for tests. Synchronous and asyncio code uses redis-py.
 
-This module manages the connections, while `node/client` routes the commands. There is one
+This module manages the connections, while `node/cluster_client` routes the commands. There is one
 connection per node, which carries one pipeline at a time. Failed requests are retried until the
 deadline.
 """
@@ -11,9 +11,9 @@ from typing import Final
 import hiredis
 import trio
 
-from ...node.client.channel import Argument, Command, Reply
-from ...node.client.cluster_request import ClusterRequest, Done, Send
-from ...node.client.topology import Topology
+from ...node.cluster_client.channel import Argument, Command, Reply
+from ...node.cluster_client.cluster_request import ClusterRequest, Done, Send
+from ...node.cluster_client.topology import Topology
 from ...node.runtime.clients.link import Link
 from ...slots.hashing import key_slot
 from ..common.login import open_link

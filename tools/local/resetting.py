@@ -9,7 +9,7 @@ import contextlib
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from ...node.client.nodes import parse_info_fields
+from ...node.cluster_client.nodes import parse_info_fields
 from ..common.wire import CallError, LocalConnection
 from .system_load import timeout_scale_factor
 

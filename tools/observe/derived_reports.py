@@ -6,7 +6,7 @@ be reconstructed afterwards, such as votes, are omitted.
 
 from collections.abc import Iterator
 
-from ...node.client.nodes import FAIL, PFAIL, parse_nodes
+from ...node.cluster_client.nodes import FAIL, PFAIL, parse_nodes
 from .event_log import ReportFields
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from attrs import frozen
 
-from ...slots.planner.shape import Shape
+from ...slots.shape import Shape
 
 
 @frozen

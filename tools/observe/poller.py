@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import trio
 
-from ...node.client.channel import Command, Reply
+from ...node.cluster_client.channel import Command, Reply
 from ...node.runtime.clients.link import Link
 from ...slots.address import Address
 from ..common.login import open_link

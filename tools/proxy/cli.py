@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from ...node.client.topology import Topology
+from ...node.cluster_client.topology import Topology
 from ...node.runtime.clients.idle import ServeWhileIdleClock
 from ...node.runtime.clients.listeners import CannotListenError
 from ...node.runtime.system.crashes import exit_on_out_of_memory

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
-from ...node.client.raw import split_raw_elements
+from ...node.cluster_client.raw import split_raw_elements
 from ...node.dispatch.registry import Command, CommandSpec
 from ...node.resp.encoder import OK, array, bulk, integer
 from ...node.runtime.forwarding.splitting import (

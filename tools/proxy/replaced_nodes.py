@@ -10,8 +10,8 @@ from typing import Final
 
 import trio
 
-from ...node.client.channel import Command, Reply
-from ...node.client.topology import Topology, parse_cluster_slots
+from ...node.cluster_client.channel import Command, Reply
+from ...node.cluster_client.topology import Topology, parse_cluster_slots
 from ...node.runtime.clients.link import CONNECTION_ERRORS, Link
 from ...node.runtime.system.tls import TlsContexts
 from ...slots.address import Address

@@ -12,7 +12,7 @@ from ...node.dispatch import registry
 from ...node.dispatch.registry import since
 from ...node.dispatch.session import Session
 from ...node.errors import CommandError
-from ...node.observe.registry import InfoRegistry
+from ...node.info.registry import InfoRegistry
 from ...node.resp.encoder import OK, array, bulk, bulk_array, integer, simple_string
 from ...node.values.glob import glob_match
 from ...slots.address import Address

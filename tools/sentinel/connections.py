@@ -8,7 +8,7 @@ from typing import Any, Final
 import hiredis
 import trio
 
-from ...node.client.channel import encode
+from ...node.cluster_client.channel import encode
 from ...node.config.syntax import decode_lossless, encode_lossless
 from ...node.runtime.system.tls import TlsContexts, TlsStream, dial
 from .core import messages

@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
-from ...node.client.nodes import (
+from ...node.cluster_client.nodes import (
     ClusterNodesLine,
     fields_nodes_must_agree_on,
     myself_line,

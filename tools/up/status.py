@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, cast
 
 from attrs import asdict, filters, frozen
 
-from ...node.client.nodes import myself_line, parse_info_fields, parse_nodes
+from ...node.cluster_client.nodes import myself_line, parse_info_fields, parse_nodes
 from ...slots.hashing import SLOT_COUNT
 from ...slots.slotset import SlotSet
 from ..admin.durable import DurableShard, ObservedNode, durable_shards

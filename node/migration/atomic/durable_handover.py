@@ -1,7 +1,7 @@
 """Slot migration between durable shards: the source releases the slots, then the target takes them.
 
 Keys are copied as in any other migration. The handover itself happens between shards rather than
-nodes, through records in their logs (`gossip/durable/handover.py`). The job only reports progress
+nodes, through records in their logs (`node/durable/raft/handover.py`). The job only reports progress
 to operators: if it ends early, either the nodes' successors complete the handover or the slots stay
 where they were.
 

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 from attrs import define, field
 
 from ...callbacks import do_nothing
-from ...client.channel import split_for_sending
+from ...cluster_client.channel import split_for_sending
 from ...data.database import Database
 from ...data.propagation import encode_command
 from ...dispatch.clients import Clients

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import trio
 
-from ...client.channel import Channel, Command, PipelineReplies, Reply
+from ...cluster_client.channel import Channel, Command, PipelineReplies, Reply
 from ...dispatch.acl.users import User
 from ...dispatch.checks import ClusterAwareClient, ScriptErrorMarkingFeature
 from ...dispatch.session import FORWARDER_CLIENT_NAME, Session

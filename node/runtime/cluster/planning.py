@@ -1,9 +1,9 @@
 """Start the planner. This module is only imported if `cluster-join` is set."""
 
 from ...machine import Machine
-from ...planning.host import NodePlannerHost
-from ...planning.planning import NodePlanning
-from ...planning.restoring import RestoreFence
+from ...planner.host import NodePlannerHost
+from ...planner.planning import NodePlanning
+from ...planner.restoring import RestoreFence
 from .bus import Bus
 
 

@@ -10,8 +10,8 @@ import hiredis
 import trio
 
 from ....slots.address import Address
-from ...client.channel import Reply
-from ...client.node_login import LOGIN_AS_NODE
+from ...cluster_client.channel import Reply
+from ...cluster_client.node_login import LOGIN_AS_NODE
 from ...cluster_mode import node_auth_if_required
 from ...dispatch.acl.accounts import Accounts
 from ...dispatch.session import Session

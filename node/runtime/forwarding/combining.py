@@ -13,7 +13,7 @@ from typing import Final
 
 from ....slots.hashing import key_slot
 from ....slots.randomness import RandomGenerator
-from ...client.channel import encode
+from ...cluster_client.channel import encode
 from ...config import Config
 from ...data.clock import Clock
 from ...dispatch.context import Log

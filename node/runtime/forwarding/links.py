@@ -6,7 +6,7 @@ import hiredis
 from attrs import define, field
 
 from ....slots.address import Address
-from ...client.channel import Command
+from ...cluster_client.channel import Command
 from ...dispatch.acl.accounts import Credentials
 from ...dispatch.checks import SCRIPT_ERROR_MARK_HELLO_FIELD
 from ...dispatch.session import FORWARDER_CLIENT_NAME, ClientFeature, Session

@@ -13,8 +13,8 @@ from typing import Final
 
 import hiredis
 
-from ...client.channel import Command, Reply
-from ...client.cluster_request import is_final_error, parse_redirect
+from ...cluster_client.channel import Command, Reply
+from ...cluster_client.cluster_request import is_final_error, parse_redirect
 from ...dispatch.checks import SCRIPT_ERROR_MARK
 from ..clients.in_process_link import InProcessLink
 from ..clients.link import Link

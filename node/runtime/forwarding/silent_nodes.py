@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from ....slots.address import Address
-from ...client.topology import Topology
+from ...cluster_client.topology import Topology
 from ...data.timers import NEVER_MS, Timers
 
 _CHECK_INTERVAL_MS: Final = 250

@@ -14,11 +14,11 @@ from typing import Final
 
 import trio
 
-from ....gossip.durable.encoding import parse_id
 from ....slots.address import Address
-from ...client.node_login import LOGIN_AS_NODE, NodeAuthError
 from ...cluster.cluster import Cluster
+from ...cluster_client.node_login import LOGIN_AS_NODE, NodeAuthError
 from ...cluster_mode import node_auth_if_required
+from ...durable.raft.encoding import parse_id
 from ...formats.rdb import RdbDialect
 from ...machine import Machine
 from ...migration.atomic.checks import migration_unavailable_reason

@@ -13,8 +13,8 @@ from ...cluster_mode import Cluster, ShardLinks
 from ...formats.rdb import RdbDialect, RdbLayout, RdbMetadata
 from ...formats.rdb.layout import SnapshotLayout, encode_dataset
 from ...formats.rewriting import CommandLayout
+from ...info.data_size import measure_memory_usage
 from ...machine import Machine
-from ...observe.data_size import measure_memory_usage
 from ...persistence.aof_buffer import timestamp_line
 from ...platforms import clocks, files, process
 from ..system.disk import Disk, require_spare_space

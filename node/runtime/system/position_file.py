@@ -8,9 +8,9 @@ only costs a microsecond or two, and an outdated position is still a valid lower
 import os
 from typing import Final
 
-from ....gossip.durable.encoding import encode_number_pair, parse_number_pair
-from ....gossip.durable.records import LogPosition
-from ....gossip.durable.state import EMPTY_LOG_POSITION
+from ...durable.raft.encoding import encode_number_pair, parse_number_pair
+from ...durable.raft.records import LogPosition
+from ...durable.raft.state import EMPTY_LOG_POSITION
 from ...platforms import files
 from .disk import Disk
 from .log import RedisLog

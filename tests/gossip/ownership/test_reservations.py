@@ -242,7 +242,7 @@ def test_only_the_epochs_module_assigns_a_nodes_own_config_epoch() -> None:
         # These record the epoch of another node.
         ("gossip/ownership/claims.py", "node"),
         ("gossip/heartbeats/roles_and_slots.py", "node"),
-        ("gossip/planner/planner_transport.py", "node"),
+        ("gossip/planner_transport.py", "node"),
         ("gossip/ownership/slot_ownership.py", "owner"),
     }
     assert {grant for grant in grants if grant[0] != "gossip/actions/epochs.py"} == {
@@ -251,5 +251,5 @@ def test_only_the_epochs_module_assigns_a_nodes_own_config_epoch() -> None:
         ("gossip/ownership/collisions.py", "NO_SLOTS"),
         ("gossip/command_handlers.py", "OVERRIDE"),
         ("gossip/elections/manual_failover.py", "OVERRIDE"),
-        ("gossip/durable/durable_shard.py", "OVERRIDE"),
+        ("gossip/durable_shard.py", "OVERRIDE"),
     }

@@ -5,14 +5,14 @@ from collections.abc import Callable
 import pytest
 
 from clustrio.gossip.protocol.signing import Signer
-from clustrio.node.client.node_login import (
+from clustrio.node.cluster.authentication import NodeAuthentication, OutboundHandshake
+from clustrio.node.cluster_client.node_login import (
     LOGIN_AS_NEW_CLIENT,
     LOGIN_AS_NODE,
     NodeAuthError,
     UnknownUserError,
     login_for_user,
 )
-from clustrio.node.cluster.authentication import NodeAuthentication, OutboundHandshake
 from clustrio.node.cluster_mode import node_auth_if_required
 from clustrio.slots.address import Address
 

@@ -2,14 +2,20 @@
 
 import pytest
 
-from clustrio.gossip.durable.encoding import encode_shard_config
-from clustrio.gossip.durable.membership_changes import AddShardSlots
-from clustrio.gossip.durable.messages import AttachReply, AttachRequest, Heartbeat, HigherTerm, Vote
-from clustrio.gossip.durable.records import ConfigEntry, ConfigVersion, ShardConfig
-from clustrio.gossip.durable.wire import encode_message
 from clustrio.gossip.model.nodes_conf import StoredCluster, decode_nodes_conf, encode_nodes_conf
 from clustrio.node.dispatch.registry import Flag, declared_commands, walk_specs
 from clustrio.node.durable.driver import SHARD_RECORD_PREFIX
+from clustrio.node.durable.raft.encoding import encode_shard_config
+from clustrio.node.durable.raft.membership_changes import AddShardSlots
+from clustrio.node.durable.raft.messages import (
+    AttachReply,
+    AttachRequest,
+    Heartbeat,
+    HigherTerm,
+    Vote,
+)
+from clustrio.node.durable.raft.records import ConfigEntry, ConfigVersion, ShardConfig
+from clustrio.node.durable.raft.wire import encode_message
 from clustrio.node.durable.shard import Shard
 from clustrio.node.durable.storage import (
     parse_shard_history,

@@ -7,21 +7,21 @@ from typing import Final
 
 import pytest
 
-from clustrio.gossip.durable import messages
-from clustrio.gossip.durable.core import Member
-from clustrio.gossip.durable.records import (
+from clustrio.gossip.model.state import Link, Node
+from clustrio.gossip.protocol.messages import NodeFlag
+from clustrio.node.durable.raft import messages
+from clustrio.node.durable.raft.core import Member
+from clustrio.node.durable.raft.records import (
     ConfigEntry,
     ConfigVersion,
     LogPosition,
     ShardConfig,
     Witness,
 )
-from clustrio.gossip.durable.state import HardState
-from clustrio.gossip.durable.wire import BusMessage, WitnessOffered, encode_message
-from clustrio.gossip.model.state import Link, Node
-from clustrio.gossip.protocol.messages import NodeFlag
+from clustrio.node.durable.raft.state import HardState
+from clustrio.node.durable.raft.wire import BusMessage, WitnessOffered, encode_message
 from clustrio.node.persistence.aof_positions import PositionReader
-from clustrio.slots.planner.shape import DurableMembership
+from clustrio.slots.shape import DurableMembership
 
 from ...support.migration_pair import ClusteredNode
 from .test_shard import start_durable_node

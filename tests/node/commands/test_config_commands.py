@@ -3,7 +3,7 @@
 import pytest
 
 from clustrio.node.dispatch.request_stats import RequestStats
-from clustrio.node.observe.traffic import TrafficStats
+from clustrio.node.info.traffic import TrafficStats
 
 from ...support.memory_node import Failure, MemoryNode
 

@@ -5,9 +5,9 @@ import pytest
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.process import CpuTimes
 from clustrio.node.dispatch.request_stats import Certificate, RequestStats
+from clustrio.node.info.registry import InfoRegistry
+from clustrio.node.info.traffic import TrafficStats
 from clustrio.node.memory.client_eviction import IDLE_CLIENT_BYTES, client_bytes
-from clustrio.node.observe.registry import InfoRegistry
-from clustrio.node.observe.traffic import TrafficStats
 
 from ...support.clustered_node import node_serving_slots
 from ...support.memory_node import MemoryNode, info

@@ -8,7 +8,7 @@ import pytest
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.latency import HISTORY_LENGTH
 from clustrio.node.dispatch.request_stats import RequestStats
-from clustrio.node.observe.percentiles import cumulative_histogram, percentile_us
+from clustrio.node.info.percentiles import cumulative_histogram, percentile_us
 
 from ...support.memory_node import START_MS, Failure, MemoryNode
 

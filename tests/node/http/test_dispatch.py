@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from clustrio.node.client.channel import Channel, PipelineReplies
+from clustrio.node.cluster_client.channel import Channel, PipelineReplies
 from clustrio.node.http.conversation import HttpError, Request, Response
 from clustrio.node.http.dispatch import CommandBatch, HttpDispatch, TargetNode
 from clustrio.node.http.requests import (

@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 import pytest
 import trio
 
-from clustrio.node.client.topology import Topology
+from clustrio.node.cluster_client.topology import Topology
 from clustrio.node.config import Config
 from clustrio.node.migration.key_by_key.transfers import KeyTransfers
 from clustrio.node.runtime.clients.containment import FATAL_BUGS_ENV_VAR

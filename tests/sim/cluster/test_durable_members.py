@@ -5,7 +5,7 @@ Faults must never leave a node stuck in a shard.
 
 import pytest
 
-from clustrio.gossip.durable import voting
+from clustrio.node.durable.raft import voting
 from clustrio.node.protocol_events import ProtocolEvent
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 from clustrio.tools.dev.sim.common.bug_injection import PatchFunction, inject_bugs

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
-from clustrio.gossip.durable.leader import may_commit_alone
-from clustrio.gossip.durable.messages import Ack, HandoverOffer
-from clustrio.gossip.durable.turn import BecamePrimary, VotedFor
+from clustrio.node.durable.raft.leader import may_commit_alone
+from clustrio.node.durable.raft.messages import Ack, HandoverOffer
+from clustrio.node.durable.raft.turn import BecamePrimary, VotedFor
 from clustrio.node.protocol_events import Committed, ProtocolEvent, ShardMessageSent
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.dev.sim.cluster.clients import PORT

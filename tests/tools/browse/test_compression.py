@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from clustrio.node.client.channel import Command
+from clustrio.node.cluster_client.channel import Command
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.core.store.dictionaries import MissingLibraryError
 from clustrio.tools.browse import compression

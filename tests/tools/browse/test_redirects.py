@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import hiredis
 import pytest
 
-from clustrio.node.client.channel import Command, Reply
+from clustrio.node.cluster_client.channel import Command, Reply
 from clustrio.slots.address import Address
 from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.admin.failures import AdminError

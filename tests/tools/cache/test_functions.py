@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from clustrio import ABSENT, Absent, Cache, Server
-from clustrio.node.client.channel import Command
+from clustrio.node.cluster_client.channel import Command
 from clustrio.node.features import leases
 from clustrio.tools.cache.errors import CacheError, ForeignValueError, LoadTimeoutError
 from clustrio.tools.cache.storage.entries import WRITE_TOKEN_BYTES, EntryBody, EntryKind, pack_entry

@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from clustrio import Cache
-from clustrio.node.client.channel import Command, Reply
+from clustrio.node.cluster_client.channel import Command, Reply
 from clustrio.tools.cache.coordination import locks
 from clustrio.tools.cache.coordination.locks import ACQUIRE_SCRIPT, lock_keys
 from clustrio.tools.cache.errors import (

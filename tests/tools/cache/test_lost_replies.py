@@ -12,8 +12,8 @@ import hiredis
 import pytest
 
 from clustrio import Cache, CacheError, OutcomeUnknownError
-from clustrio.node.client import cluster_request
-from clustrio.node.client.channel import Command, Reply
+from clustrio.node.cluster_client import cluster_request
+from clustrio.node.cluster_client.channel import Command, Reply
 from clustrio.tools.cache.backends.django_lock import DjangoLock
 from clustrio.tools.cache.backends.object_store import ObjectStore
 from clustrio.tools.cache.connections.links import LinkLostError, ServerLink

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from clustrio import Cache, Server
-from clustrio.node.client.channel import Command, Reply
+from clustrio.node.cluster_client.channel import Command, Reply
 from clustrio.slots.address import Address
 from clustrio.tools.cache.connections import links
 from clustrio.tools.cache.connections.links import LinkLostError, ServerLink

@@ -10,7 +10,7 @@ import redis
 import trio
 
 from clustrio import Cache
-from clustrio.node.client.channel import Command
+from clustrio.node.cluster_client.channel import Command
 from clustrio.tools.cache.storage.leases import Lease, ScriptLeaseCommands
 from clustrio.tools.local.server_process import ServerProcess
 

@@ -3,7 +3,7 @@
 import hiredis
 import pytest
 
-from clustrio.node.client.replies import ReplyReader
+from clustrio.node.cluster_client.replies import ReplyReader
 from clustrio.tools.cli.replies import as_json, format_pretty, format_raw
 
 BIG_NUMBER = 12345678901234567890

@@ -4,7 +4,7 @@ way.
 
 import pytest
 
-from clustrio.node.client.replies import ReplyReader
+from clustrio.node.cluster_client.replies import ReplyReader
 from clustrio.tools.cli.tables import Table, maybe_table
 
 from ...support.memory_node import MemoryNode

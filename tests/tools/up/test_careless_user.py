@@ -19,7 +19,12 @@ from typing import Any, NamedTuple
 import pytest
 
 from clustrio import LocalCluster
-from clustrio.node.client.nodes import ClusterNodesLine, myself_line, parse_info_fields, parse_nodes
+from clustrio.node.cluster_client.nodes import (
+    ClusterNodesLine,
+    myself_line,
+    parse_info_fields,
+    parse_nodes,
+)
 from clustrio.node.platforms import children
 from clustrio.slots.hashing import SLOT_COUNT, hash_tag_for_slot
 from clustrio.tools.__main__ import main as clustrio

@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.node.client.nodes import parse_nodes
+from clustrio.node.cluster_client.nodes import parse_nodes
 from clustrio.tools.discovery.membership import View, removed_ports
 
 

@@ -10,7 +10,7 @@ and don't affect the exit code. Both come with a suggested fix.
 
 import argparse
 
-from ....slots.planner.shape import (
+from ....slots.shape import (
     AWAITS_RESTORE_WARNING,
     MIN_VOTERS,
     SET_ASIDE_WARNING,

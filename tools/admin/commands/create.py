@@ -15,10 +15,10 @@ from collections.abc import Mapping, Sequence
 
 from attrs import frozen
 
-from ....node.client.nodes import myself_line
+from ....node.cluster_client.nodes import myself_line
 from ....slots.address import Address, is_loopback_host
 from ....slots.plan_create import CreatePlan, PlannedReplica, plan_create
-from ....slots.planner.shape import MIN_VOTERS
+from ....slots.shape import MIN_VOTERS
 from ....slots.slotset import SlotSet
 from ..advice import is_durable_node
 from ..connection import Connection, close_all, parse_address

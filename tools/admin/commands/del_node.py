@@ -13,7 +13,7 @@ from functools import partial
 
 from ....slots.plan_drain import plan_drain
 from ....slots.plan_moves import SlotMove
-from ....slots.planner.shape import MIN_VOTERS
+from ....slots.shape import MIN_VOTERS
 from ...discovery.node_names import NODE_FORMS
 from ..advice import is_durable_node
 from ..diagnosis import maybe_read_cluster_plan, open_slots

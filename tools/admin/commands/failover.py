@@ -16,7 +16,7 @@ import time
 
 from attrs import frozen
 
-from ....node.client.nodes import myself_line
+from ....node.cluster_client.nodes import myself_line
 from ...discovery.node_names import NODE_FORMS
 from ..diagnosis import is_in_sync
 from ..failures import AdminError, UnreachableError, UsageError, join_hint_lines

@@ -14,7 +14,7 @@ import argparse
 
 from attrs import evolve
 
-from ....node.client.nodes import myself_line
+from ....node.cluster_client.nodes import myself_line
 from ...discovery.errors import LocalServerError
 from ...discovery.node_names import NODE_FORMS, addresses_by_number
 from ..connection import Connection, parse_address

@@ -7,7 +7,7 @@ import argparse
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from ....node.client.nodes import parse_info_fields
+from ....node.cluster_client.nodes import parse_info_fields
 from ....slots.plan_rebalance import (
     DEFAULT_THRESHOLD_PERCENT,
     RebalancePlan,

@@ -5,7 +5,7 @@ from typing import Final
 
 import hiredis
 
-from ....node.client.channel import Command
+from ....node.cluster_client.channel import Command
 from ..failures import ClassifiedAdminError
 from ..screen import CommandOutput, CommandResult, Json, format_count
 from .backlog import batch_by_size

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
-from ....node.client.channel import Command
+from ....node.cluster_client.channel import Command
 from ....node.formats.rdb import opcodes
 from ..failures import ClassifiedAdminError
 from .backlog import BATCH_BYTES, StreamChecksums, batch_by_size

@@ -19,7 +19,7 @@ from typing import Final
 
 import hiredis
 
-from ....node.client.channel import Reply
+from ....node.cluster_client.channel import Reply
 from ..failures import ClassifiedAdminError
 from ..screen import CommandOutput, CommandResult
 from .endpoint import ImportEndpoint

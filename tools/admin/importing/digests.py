@@ -9,7 +9,7 @@ import hashlib
 from collections.abc import Callable, Generator, Iterable, Mapping
 from typing import Final
 
-from ....node.client.channel import Command, Reply
+from ....node.cluster_client.channel import Command, Reply
 from ....node.values.streamids import XNACK_PLACEHOLDER_CONSUMER
 from .parsing import as_bytes, as_list, as_map, as_text, parse_leading_int, parse_scan_reply
 

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 import hiredis
 from attrs import frozen
 
-from ....node.client.channel import Command, Reply
-from ....node.client.cluster_request import ClusterRequest, Done, Send
-from ....node.client.nodes import ClusterNodesLine, parse_info_fields
-from ....node.client.topology import Topology
+from ....node.cluster_client.channel import Command, Reply
+from ....node.cluster_client.cluster_request import ClusterRequest, Done, Send
+from ....node.cluster_client.nodes import ClusterNodesLine, parse_info_fields
+from ....node.cluster_client.topology import Topology
 from ....slots.address import Address
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ....slots.slotset import SlotSet

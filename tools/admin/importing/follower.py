@@ -15,7 +15,7 @@ from typing import Final
 import hiredis
 from attrs import evolve
 
-from ....node.client.channel import Reply
+from ....node.cluster_client.channel import Reply
 from ..failures import ClassifiedAdminError
 from ..screen import CommandOutput, format_count
 from .backlog import (

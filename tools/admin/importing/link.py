@@ -8,7 +8,7 @@ from typing import Final
 
 import hiredis
 
-from ....node.client.channel import (
+from ....node.cluster_client.channel import (
     Channel,
     Command,
     PipelineReplies,

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Mapping
 
 from attrs import frozen
 
-from ....node.client.channel import Reply
-from ....node.client.nodes import ClusterNodesLine, myself_line, parse_nodes
+from ....node.cluster_client.channel import Reply
+from ....node.cluster_client.nodes import ClusterNodesLine, myself_line, parse_nodes
 from ....slots.address import Address
 from ....slots.slotset import SlotSet
 from .errors import unexpected_reply_error

@@ -15,7 +15,7 @@ from hmac import compare_digest
 from typing import Any, Final
 from urllib.parse import quote
 
-from ....node.client.channel import Command, Reply
+from ....node.cluster_client.channel import Command, Reply
 from ..connections.servers import NonIdempotentCommand
 from ..connections.urls import parse_url
 from ..errors import LOG, ServerError

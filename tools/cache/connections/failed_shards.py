@@ -11,7 +11,7 @@ from typing import Final
 import anyio
 import anyio.lowlevel
 
-from ....node.client.topology import Topology
+from ....node.cluster_client.topology import Topology
 from ....slots.address import Address
 from ....slots.hashing import key_slot
 from ..errors import LOG, CacheError, UnavailableError

@@ -16,8 +16,8 @@ import anyio.abc
 import hiredis
 from attrs import define, field, frozen
 
-from ....node.client.channel import Channel, Command, PipelineReplies, Reply
-from ....node.client.cluster_request import is_final_error
+from ....node.cluster_client.channel import Channel, Command, PipelineReplies, Reply
+from ....node.cluster_client.cluster_request import is_final_error
 from ....slots.address import Address
 from ..errors import ConnectionRejectedError, UnavailableError
 from .direct_reads import DirectConnections

@@ -6,7 +6,7 @@ from typing import Final
 
 from attrs import frozen
 
-from ....node.client.channel import Command, Reply
+from ....node.cluster_client.channel import Command, Reply
 from ..connections.event_loops import map_concurrently
 from ..connections.servers import NonIdempotentCommand
 from ..errors import CacheError

@@ -13,7 +13,7 @@ from typing import Any, Final, NoReturn
 import anyio
 from attrs import define, field
 
-from ....node.client.channel import Command, Reply
+from ....node.cluster_client.channel import Command, Reply
 from ..connections.servers import SUBSCRIBE_LINK_NAME
 from ..errors import LOG, CacheError, LockLostError, LockTimeoutError, ServerError, UnavailableError
 from ..storage.cache_state import CacheState

@@ -11,7 +11,7 @@ from typing import Any, Final, Literal, NoReturn
 
 from attrs import fields_dict, frozen
 
-from ....node.client.channel import Command, Reply
+from ....node.cluster_client.channel import Command, Reply
 from ....node.sources.durations import duration_to_ms
 from ..connections.servers import NonIdempotentCommand
 from ..errors import UnsupportedError

@@ -6,7 +6,7 @@ from typing import Any, Final
 import msgspec
 from attrs import field, frozen
 
-from ....node.client.channel import Reply
+from ....node.cluster_client.channel import Reply
 from ..connections.tracking import KeyWatch
 from ..storage.entries import ABSENT, Entry, EntryKind
 from .values import Codec

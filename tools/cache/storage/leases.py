@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from attrs import frozen
 
-from ....node.client.channel import Command, Reply
+from ....node.cluster_client.channel import Command, Reply
 from .entries import (
     WRITE_ID_BYTES,
     Entry,

@@ -9,7 +9,7 @@ import threading
 from typing import Final
 from weakref import WeakSet
 
-from ....node.client.channel import Command
+from ....node.cluster_client.channel import Command
 from ....node.platforms import forking
 from ..errors import LOG
 

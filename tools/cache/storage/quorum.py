@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 from attrs import frozen
 
-from ....node.client.channel import Reply
-from ....node.client.nodes import parse_info_fields
+from ....node.cluster_client.channel import Reply
+from ....node.cluster_client.nodes import parse_info_fields
 
 
 @frozen

@@ -22,7 +22,7 @@ from typing import Final
 
 from attrs import frozen
 
-from clustrio.node.client.replies import ReplyReader, TypedReply
+from clustrio.node.cluster_client.replies import ReplyReader, TypedReply
 from clustrio.tools.cli.command_syntax import find_command, full_command_name
 from clustrio.tools.cli.replies import format_pretty, format_raw, quote_bytes, reply_text
 from clustrio.tools.local.cluster import LocalCluster

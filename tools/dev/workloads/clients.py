@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
-from clustrio.node.client.channel import Command
-from clustrio.node.client.cluster_request import ClusterRequest, Done, Send
-from clustrio.node.client.topology import Topology
+from clustrio.node.cluster_client.channel import Command
+from clustrio.node.cluster_client.cluster_request import ClusterRequest, Done, Send
+from clustrio.node.cluster_client.topology import Topology
 from clustrio.slots.address import Address
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.admin.connection import Connection, ConnectionOptions, close_all

@@ -10,7 +10,7 @@ from typing import Final
 import hiredis
 import trio
 
-from ....node.client.nodes import parse_info_fields
+from ....node.cluster_client.nodes import parse_info_fields
 from ...common.wire import encode
 from ...local.shape import HOST
 

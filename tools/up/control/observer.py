@@ -12,8 +12,8 @@ from typing import Final
 
 import trio
 
-from ....node.client.channel import Command, Reply
-from ....node.client.nodes import myself_line, parse_nodes
+from ....node.cluster_client.channel import Command, Reply
+from ....node.cluster_client.nodes import myself_line, parse_nodes
 from ....node.platforms import clocks
 from ....slots.address import Address
 from ...discovery.membership import removed_ports

@@ -18,9 +18,9 @@ import hiredis
 import trio
 from attrs import astuple, define, frozen
 
-from ....node.client.cluster_request import ClusterRequest, Done, Send
-from ....node.client.nodes import parse_info_fields
-from ....node.client.topology import Topology
+from ....node.cluster_client.cluster_request import ClusterRequest, Done, Send
+from ....node.cluster_client.nodes import parse_info_fields
+from ....node.cluster_client.topology import Topology
 from ....node.runtime.clients.link import Link
 from ....slots.address import Address
 from ....slots.hashing import SLOT_COUNT, hash_tag_for_slot, key_slot

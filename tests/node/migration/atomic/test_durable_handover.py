@@ -2,8 +2,8 @@
 
 import pytest
 
-from clustrio.gossip.durable.turn import SteppedDown
-from clustrio.gossip.durable.wire import BusMessage, encode_message
+from clustrio.node.durable.raft.turn import SteppedDown
+from clustrio.node.durable.raft.wire import BusMessage, encode_message
 from clustrio.node.migration.atomic.durable_handover import DurableHandovers
 from clustrio.node.migration.atomic.jobs import JobState, MigrationDirection
 from clustrio.slots.hashing import key_slot

@@ -13,7 +13,7 @@ from typing import Final
 
 from attrs import evolve
 
-from clustrio.node.client.slot_migrations import parse_migration_jobs
+from clustrio.node.cluster_client.slot_migrations import parse_migration_jobs
 from clustrio.node.platforms import children
 from clustrio.slots.address import Address
 from clustrio.slots.slotset import SlotSet

@@ -14,7 +14,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
-from clustrio.node.client.nodes import parse_info_fields
+from clustrio.node.cluster_client.nodes import parse_info_fields
 from clustrio.tools.common.wire import CallError, LocalConnection, encode
 from clustrio.tools.local.server_process import ServerProcess
 

@@ -10,7 +10,7 @@ from itertools import islice
 from random import Random
 from typing import Final
 
-from clustrio.node.client.channel import Command
+from clustrio.node.cluster_client.channel import Command
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import Argument, Reply
 from clustrio.tools.local.node import Node

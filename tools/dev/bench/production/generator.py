@@ -23,8 +23,8 @@ from typing import Final
 import hiredis
 from attrs import define, frozen
 
-from clustrio.node.client.cluster_request import parse_redirect
-from clustrio.node.client.topology import parse_cluster_slots
+from clustrio.node.cluster_client.cluster_request import parse_redirect
+from clustrio.node.cluster_client.topology import parse_cluster_slots
 from clustrio.slots.hashing import SLOT_COUNT, key_slot
 from clustrio.tools.common.wire import Reply, encode
 

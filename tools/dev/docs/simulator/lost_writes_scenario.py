@@ -1,14 +1,14 @@
 """The lesson on lost writes: a primary is partitioned from its replicas and then crashes.
 
 A client continuously writes 1, 2, 3 and so on, then reads everything back from the new primary. The
-durable shard runs the same `gossip/durable` code as the servers. The non-durable shard is modeled
+durable shard runs the same `node/durable/raft` code as the servers. The non-durable shard is modeled
 by the same run, except that each write is acknowledged as soon as it is executed.
 """
 
 from attrs import evolve
 
-from clustrio.gossip.durable.turn import BecamePrimary
-from clustrio.gossip.durable.turn import Event as Decision
+from clustrio.node.durable.raft.turn import BecamePrimary
+from clustrio.node.durable.raft.turn import Event as Decision
 
 from ...sim.durable.log import Write
 from ...sim.durable.node import ClientReply, Node

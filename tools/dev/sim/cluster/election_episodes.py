@@ -7,8 +7,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Any, Final
 
-from clustrio.gossip.durable.messages import VoteRequest
 from clustrio.gossip.model import events
+from clustrio.node.durable.raft.messages import VoteRequest
 from clustrio.node.protocol_events import ProtocolEvent, ShardMessageSent
 
 from ..common.verdict import NotConverged, Violation

@@ -16,8 +16,8 @@ from contextlib import ExitStack, contextmanager
 from types import ModuleType
 from typing import Any, Final, Protocol, TypeAlias
 
-from clustrio.gossip.durable.turn import MemberTurn
 from clustrio.gossip.model.turn import GossipTurn
+from clustrio.node.durable.raft.turn import MemberTurn
 
 #: The subpackages of `gossip` call each other, so they count as one package.
 _GOSSIP_PREFIX: Final = "clustrio.gossip."

@@ -5,7 +5,8 @@ from typing import Final
 
 from attrs import evolve
 
-from clustrio.gossip.durable import (
+from clustrio.gossip.protocol.messages import NodeId
+from clustrio.node.durable.raft import (
     core,
     encoding,
     follower,
@@ -16,11 +17,10 @@ from clustrio.gossip.durable import (
     voting,
     witness,
 )
-from clustrio.gossip.durable.messages import HeartbeatReply, VoteRequest
-from clustrio.gossip.durable.records import LogPosition, ShardConfig
-from clustrio.gossip.durable.state import FollowerProgress, MemberState, Role
-from clustrio.gossip.durable.turn import MemberTurn
-from clustrio.gossip.protocol.messages import NodeId
+from clustrio.node.durable.raft.messages import HeartbeatReply, VoteRequest
+from clustrio.node.durable.raft.records import LogPosition, ShardConfig
+from clustrio.node.durable.raft.state import FollowerProgress, MemberState, Role
+from clustrio.node.durable.raft.turn import MemberTurn
 
 from ..common.bug_injection import (
     Bug,

@@ -6,7 +6,7 @@ Each fault ends after a random time, or when `World.heal` is called.
 import random
 from collections.abc import Callable
 
-from clustrio.gossip.durable.membership_changes import (
+from clustrio.node.durable.raft.membership_changes import (
     AddMember,
     RemoveMember,
     SetWitness,

@@ -9,8 +9,8 @@ from typing import TypeAlias
 
 from attrs import Factory, define, frozen
 
-from clustrio.gossip.durable.encoding import encode_shard_config, parse_shard_config
-from clustrio.gossip.durable.records import ConfigEntry, ConfigHistory, ShardConfig
+from clustrio.node.durable.raft.encoding import encode_shard_config, parse_shard_config
+from clustrio.node.durable.raft.records import ConfigEntry, ConfigHistory, ShardConfig
 
 AppendedNumbers: TypeAlias = tuple[int, ...]
 

@@ -1,4 +1,4 @@
-"""Slot migration between simulated shards: the server's side of `gossip/durable/handover`.
+"""Slot migration between simulated shards: the server's side of `node/durable/raft/handover`.
 
 The source pauses the slots and copies their keys. Once the target has committed the copy, the
 source hands the slots over. If the migration times out before then, the source resumes serving

@@ -1,6 +1,6 @@
 """A simulated shard member or witness, with its log, disk and connections.
 
-This module models the work that a server does around the `gossip/durable` core: it writes the log
+This module models the work that a server does around the `node/durable/raft` core: it writes the log
 and reports its progress, maintains replication links, executes requests and holds their replies.
 """
 
@@ -10,19 +10,19 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from attrs import frozen
 
-from clustrio.gossip.durable import messages
-from clustrio.gossip.durable.core import Member
-from clustrio.gossip.durable.encoding import (
+from clustrio.gossip.model import inputs
+from clustrio.gossip.model.inputs import LinkId
+from clustrio.node.durable.raft import messages
+from clustrio.node.durable.raft.core import Member
+from clustrio.node.durable.raft.encoding import (
     encode_hard_state,
     encode_witness_state,
     parse_hard_state,
     parse_witness_state,
 )
-from clustrio.gossip.durable.state import HardState, Role
-from clustrio.gossip.durable.turn import Event, Outputs, SteppedDown
-from clustrio.gossip.durable.witness import WitnessState, handle_as_witness
-from clustrio.gossip.model import inputs
-from clustrio.gossip.model.inputs import LinkId
+from clustrio.node.durable.raft.state import HardState, Role
+from clustrio.node.durable.raft.turn import Event, Outputs, SteppedDown
+from clustrio.node.durable.raft.witness import WitnessState, handle_as_witness
 
 from ..common.clock import Clocks
 from ..common.network import Network, Peer

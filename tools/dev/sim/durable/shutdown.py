@@ -1,4 +1,4 @@
-"""Graceful shutdown of a simulated node: the server's side of `gossip/durable/stopping`."""
+"""Graceful shutdown of a simulated node: the server's side of `node/durable/raft/stopping`."""
 
 from collections.abc import Callable
 from typing import Final

@@ -4,13 +4,13 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from clustrio.gossip.durable.encoding import encode_hard_state
-from clustrio.gossip.durable.records import ConfigVersion, ShardConfig, Witness
-from clustrio.gossip.durable.state import HardState
-from clustrio.gossip.durable.turn import BecamePrimary, Event
 from clustrio.gossip.model import inputs
 from clustrio.gossip.model.events import AssertionFailed
 from clustrio.gossip.model.invariants import BrokenInvariant
+from clustrio.node.durable.raft.encoding import encode_hard_state
+from clustrio.node.durable.raft.records import ConfigVersion, ShardConfig, Witness
+from clustrio.node.durable.raft.state import HardState
+from clustrio.node.durable.raft.turn import BecamePrimary, Event
 
 from ..common.clock import Clocks
 from ..common.network import Network

@@ -9,7 +9,7 @@ from typing import Final
 
 from attrs import frozen
 
-from clustrio.node.client.nodes import parse_info_fields
+from clustrio.node.cluster_client.nodes import parse_info_fields
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 from clustrio.tools.local.shape import HOST

@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from typing import Final
 
-from clustrio.gossip.durable import messages
-from clustrio.gossip.durable.leader import may_commit_alone
-from clustrio.gossip.durable.records import LogPosition
-from clustrio.gossip.durable.state import MemberState
-from clustrio.gossip.durable.turn import BecamePrimary
+from clustrio.node.durable.raft import messages
+from clustrio.node.durable.raft.leader import may_commit_alone
+from clustrio.node.durable.raft.records import LogPosition
+from clustrio.node.durable.raft.state import MemberState
+from clustrio.node.durable.raft.turn import BecamePrimary
 from clustrio.node.protocol_events import Committed, ProtocolEvent, ShardMessageSent
 
 from ..cluster import Cluster, Node

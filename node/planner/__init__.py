@@ -1,0 +1,1 @@
+"""Server integration for `node/planner/protocol`. Only imported if `cluster-join` is set."""

@@ -1,1 +1,0 @@
-"""Server integration for `gossip/planner`. Only imported if `cluster-join` is set."""
