@@ -59,11 +59,12 @@ SOURCE_LINK := $(VENV)/source/clustrio
 GENERATORS := $(patsubst tools/dev/gen/%.py,%,$(filter-out tools/dev/gen/__init__.py,$(wildcard tools/dev/gen/*.py)))
 # `make test` runs these by default. All tests that aren't slow would take three times as long.
 MAIN_TESTS := $(addprefix tests/,gossip mutants slots test_one_cluster.py test_selection.py) \
-	$(addprefix tests/node/,cluster dispatch migration persistence replication resp) \
+	$(addprefix tests/node/,cluster dispatch durable migration persistence planner replication resp) \
 	$(patsubst %,tests/node/commands/test_%.py,hashes keys lists pubsub sets streams strings zsets)
 # The packages that `make coverage` measures, and their in-process and simulated tests.
 COVERED := gossip slots node/cluster node/durable node/planner node/migration node/replication
-COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migration tests/node/replication tests/sim/cluster
+COVERAGE_TESTS ?= tests/gossip tests/slots tests/sim/cluster \
+	$(addprefix tests/node/,cluster durable migration planner replication)
 # The tests in which the gossip, durable and sentinel simulators must find their own planted bugs.
 PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/node/durable/raft/test_hunts.py tests/tools/sentinel/test_sim.py
 # The other packages with which our pytest plugin is tested.

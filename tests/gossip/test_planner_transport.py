@@ -9,7 +9,6 @@ from clustrio.gossip.model.nodes_conf import encode_nodes_conf
 from clustrio.gossip.model.outputs import Connect
 from clustrio.gossip.protocol.messages import PlanMessage
 from clustrio.gossip.protocol.wire import decode_untrusted, encode
-from clustrio.node.planner.protocol.consent import ConsentPromise
 from clustrio.slots.history import NO_TIP, BranchTip
 
 from ..support.gossip_world import World, id_of
@@ -118,21 +117,6 @@ def test_silent_node_report_with_invalid_id_name_or_epoch_is_rejected() -> None:
         )
         assert isinstance(answer, commands.Refused)
     assert len(core.state.nodes) == 1
-
-
-def test_planner_consent_is_exclusive_until_released_or_expired() -> None:
-    promise = ConsentPromise()
-    assert [promise.try_grant(actor, now, 100) for actor, now in (("a", 0), ("b", 99))] == [
-        True,
-        False,
-    ]
-    promise.release("b")
-    assert [promise.try_grant(actor, now, 100) for actor, now in (("b", 99), ("b", 100))] == [
-        False,
-        True,
-    ]
-    promise.release("b")
-    assert promise.try_grant("a", 101, 100)
 
 
 def test_light_bus_header_is_sent_only_to_nodes_with_planner() -> None:

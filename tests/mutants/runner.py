@@ -18,9 +18,10 @@ _SIMULATOR_BUG_SEARCH_S: Final = 20
 _BUG_SEARCH_S: Final = 60
 #: The tests that are tried if the random runs miss a bug, fastest first.
 _DEFAULT_TESTS: Final = (
-    "tests/gossip", "tests/slots", "tests/node/cluster", "tests/node/migration",
-    "tests/node/replication", "tests/node/persistence", "tests/sim/cluster", "tests/node/runtime",
-    "tests/server", "tests/crash", "tests/cluster",
+    "tests/gossip", "tests/node/durable", "tests/node/planner", "tests/slots",
+    "tests/node/cluster", "tests/node/migration", "tests/node/replication",
+    "tests/node/persistence", "tests/sim/cluster", "tests/node/runtime", "tests/server",
+    "tests/crash", "tests/cluster",
 )  # fmt: skip
 _COPY_IGNORE_PATTERNS: Final = shutil.ignore_patterns(
     ".git", ".venv", "build", "dist", ".*_cache", "*.c"

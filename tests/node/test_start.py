@@ -26,7 +26,6 @@ _LAZY_MODULES: Final = (
     *("numpy", "orjson", "re2", "clustrio.extension", "clustrio.node.modules"),
     *("clustrio.tools", "clustrio.tests"),
     *_CLUSTER_PACKAGES,
-    "clustrio.node.planner.rules.rules",
 )
 _LOADED_BY_TRIO: Final = ["asyncio", "concurrent.futures"] if IS_WINDOWS else []
 _PROGRAM: Final = """
