@@ -1,6 +1,6 @@
 """The interface between a durable shard and the rest of the cluster.
 
-The members of a durable shard elect their own primary (see the `durable` package). To all other
+The members of a durable shard elect their own primary (see `node/durable/raft`). To all other
 nodes, the result looks like a CLUSTER FAILOVER TAKEOVER: the winner claims its slots with a greater
 epoch. The other shards can therefore consist of Redis or Valkey nodes.
 """

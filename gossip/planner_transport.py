@@ -1,4 +1,4 @@
-"""Bus transport for the `cluster-join` planner (see the `planner` package).
+"""Bus transport for the `cluster-join` planner (see `node/planner/protocol`).
 
 Planner messages are opaque to this module. A *probe* is a planner message sent over a dedicated
 link that doesn't belong to any member. It lets a node identify the node at an address without

@@ -1,4 +1,4 @@
-"""The INFO command. Its sections are implemented in `observe/`."""
+"""The INFO command. Its sections are implemented in `node/info`."""
 
 from ..config.syntax import decode_lossless
 from ..dispatch.registry import command, since

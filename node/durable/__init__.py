@@ -1,1 +1,1 @@
-"""Connects `node.durable.raft` to a node's replication stream, files and clients."""
+"""Connects Raft (`raft/`) to a node's replication stream, files and clients."""

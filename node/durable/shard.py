@@ -1,9 +1,9 @@
 """The durable shard that this node belongs to.
 
-`node.durable.raft` makes all decisions about elections, commits and voting. `Shard` turns durable mode
-on and off, and can be queried in either state. While the mode is on, its `driver` reports events to
-`node.durable.raft` and applies the resulting decisions. `bus` exchanges messages with other nodes,
-`links` handles the replication links, and `members` chooses members and witnesses.
+`raft` makes all decisions about elections, commits and voting. `Shard` turns durable mode on and
+off, and can be queried in either state. While the mode is on, its `driver` reports events to `raft`
+and applies the resulting decisions. `bus` exchanges messages with other nodes, `links` handles the
+replication links, and `members` chooses members and witnesses.
 
 A node that isn't the primary always replicates from another node, or from `NO_PRIMARY_ADDRESS`
 while there is no primary. This ensures that only an elected node appends to the log.

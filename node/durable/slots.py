@@ -1,7 +1,7 @@
 """The slots of a durable shard, for which the shard record is the source of truth.
 
 The bus is only used to redirect clients. The primary claims the slots in its record on the bus,
-serves no other slots, and only deletes keys in response to a record. `node/durable/raft/handover.py`
+serves no other slots, and only deletes keys in response to a record. `raft/handover.py`
 decides how slots move, and `migration/` copies their keys.
 
 For example, suppose that A hands slots over to B and then crashes. Its successor A1 hasn't seen B's

@@ -1,1 +1,1 @@
-"""Server integration for `node/planner/protocol`. Only imported if `cluster-join` is set."""
+"""The planner, and its connection to a node. Only imported if `cluster-join` is set."""

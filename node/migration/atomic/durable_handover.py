@@ -1,9 +1,9 @@
 """Slot migration between durable shards: the source releases the slots, then the target takes them.
 
 Keys are copied as in any other migration. The handover itself happens between shards rather than
-nodes, through records in their logs (`node/durable/raft/handover.py`). The job only reports progress
-to operators: if it ends early, either the nodes' successors complete the handover or the slots stay
-where they were.
+nodes, through records in their logs (`node/durable/raft/handover.py`). The job only reports
+progress to operators: if it ends early, either the nodes' successors complete the handover or the
+slots stay where they were.
 
 A target only takes slots while its job is active. After a failover it declines them, because it
 can't verify that its log contains all of their keys.

@@ -1,4 +1,4 @@
-"""The planner's interface to its node, implemented by `node/planner`."""
+"""The planner's interface to its node, implemented by `node/planner/host.py`."""
 
 from collections.abc import Container, Sequence
 from typing import Final, NamedTuple, Protocol

@@ -1,8 +1,8 @@
 """The lesson on lost writes: a primary is partitioned from its replicas and then crashes.
 
 A client continuously writes 1, 2, 3 and so on, then reads everything back from the new primary. The
-durable shard runs the same `node/durable/raft` code as the servers. The non-durable shard is modeled
-by the same run, except that each write is acknowledged as soon as it is executed.
+durable shard runs the same `node/durable/raft` code as the servers. The non-durable shard is
+modeled by the same run, except that each write is acknowledged as soon as it is executed.
 """
 
 from attrs import evolve

@@ -1,7 +1,8 @@
 """A simulated shard member or witness, with its log, disk and connections.
 
-This module models the work that a server does around the `node/durable/raft` core: it writes the log
-and reports its progress, maintains replication links, executes requests and holds their replies.
+This module models the work that a server does around the `node/durable/raft` core: it writes the
+log and reports its progress, maintains replication links, executes requests and holds their
+replies.
 """
 
 import random

@@ -1,4 +1,4 @@
-"""Graceful shutdown of a simulated node: the server's side of `node/durable/raft/stopping`."""
+"""Graceful shutdown of a simulated node: the server's side of Raft's `graceful_shutdown`."""
 
 from collections.abc import Callable
 from typing import Final
