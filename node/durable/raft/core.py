@@ -215,8 +215,10 @@ class Member:
         data loss undetected.
         """
         turn = self._start_turn(now)
-        turn.state.is_log_incomplete, turn.must_save = True, True
-        turn.state.votes.clear()
+        state = turn.state
+        state.is_log_incomplete = True
+        state.votes.clear()
+        turn.must_save = True
         return turn.take_outputs()
 
     def check_slot_conflict(self, node_id: NodeId, now: int) -> Outputs:
@@ -270,15 +272,18 @@ class Member:
     def step_down(self, now: int) -> Outputs:
         """Give up the primary role, if this node has it, and let the other members go first."""
         turn = self._start_turn(now)
-        if turn.state.role is Role.PRIMARY:
+        state = turn.state
+        if state.role is Role.PRIMARY:
             leader.step_down(turn)
-            turn.state.next_election_at = now + turn.state.timeout_ms * 3 // 2
+            state.next_election_at = now + state.timeout_ms * 3 // 2
         return turn.take_outputs()
 
     def set_stopping(self, now: int, *, is_stopping: bool) -> Outputs:
         """Start or cancel a graceful shutdown. A replica then waits for `state.may_stop`."""
         turn = self._start_turn(now)
-        turn.state.is_stopping, turn.state.may_stop = is_stopping, False
+        state = turn.state
+        state.is_stopping = is_stopping
+        state.may_stop = False
         follower.announce_shutdown(turn)
         return turn.take_outputs()
 

@@ -72,7 +72,8 @@ def value_reached_by_quorum(
 
 def update_commit_and_lease(turn: MemberTurn) -> None:
     """Recompute the commit offset and the end of the lease."""
-    turn.primary_state.lease_expires_at = value_reached_by_quorum(
+    primary = turn.primary_state
+    primary.lease_expires_at = value_reached_by_quorum(
         turn, turn.config, FOREVER, attrgetter("promise_expires_at")
     )
     advance_commit(turn)
