@@ -60,7 +60,8 @@ def _forget(turn: GossipTurn, request: commands.ForgetNode) -> commands.CommandR
 def _replicate(turn: GossipTurn, request: commands.Replicate) -> commands.CommandResult:
     if request.node_id is None:
         return _replicate_no_one(turn)
-    state, myself = turn.state, turn.state.myself
+    state = turn.state
+    myself = turn.state.myself
     node = state.find_member(request.node_id)
     if node is None:
         return unknown_node_error(request.node_id)
@@ -98,7 +99,8 @@ def _stop_following_primary(turn: GossipTurn) -> None:
 
 
 def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
-    state, myself = turn.state, turn.state.myself
+    state = turn.state
+    myself = turn.state.myself
     if myself.is_primary and turn.local_data.total_key_count():
         return commands.Refused("CLUSTER RESET can't be called with master nodes containing keys")
     _stop_following_primary(turn)
@@ -129,7 +131,8 @@ def _bump_epoch(turn: GossipTurn, request: commands.BumpEpoch) -> commands.Comma
 
 
 def _set_config_epoch(turn: GossipTurn, request: commands.SetConfigEpoch) -> commands.CommandResult:
-    state, myself = turn.state, turn.state.myself
+    state = turn.state
+    myself = turn.state.myself
     if request.epoch < 0:
         return commands.Refused(f"Invalid config epoch specified: {request.epoch}")
     if request.epoch > epochs.MAX_EPOCH_INCREASE:
@@ -196,7 +199,8 @@ def _count_failure_reports(
 
 def _publish(turn: GossipTurn, request: commands.PublishToNodes) -> commands.CommandResult:
     content = request.channel, request.message, request.sharded
-    light, full = Publish(None, *content), None
+    light = Publish(None, *content)
+    full = None
     shard_id = turn.state.myself.shard_id
     for node in turn.state.other_members():
         is_recipient = not request.sharded or node.shard_id == shard_id

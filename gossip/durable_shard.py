@@ -52,7 +52,8 @@ def follow_shard_primary(
 
     This is necessary because a shard without slots has no claim to announce its new primary.
     """
-    myself, winner = turn.state.myself, turn.state.find_member(request.node_id)
+    myself = turn.state.myself
+    winner = turn.state.find_member(request.node_id)
     if winner is None or winner is myself or not winner.is_primary:
         return commands.Refused(f"Node {request.node_id} is not known as a primary")
     if myself.slot_mask:

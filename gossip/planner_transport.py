@@ -25,7 +25,8 @@ from .protocol.messages import PlanMessage
 
 def open_probe_link(turn: GossipTurn, request: commands.ProbeAddress) -> commands.CommandResult:
     """Open a probe link, which is closed on reply or by a later probe once it times out."""
-    state, oldest = turn.state, turn.now - request.timeout_ms
+    state = turn.state
+    oldest = turn.now - request.timeout_ms
     for old in [
         link for link in state.links.values() if link.probe_request and link.created_at <= oldest
     ]:
@@ -50,21 +51,29 @@ def send_plan_message(
 
 def on_message(turn: GossipTurn, link: Link, message: PlanMessage) -> None:
     """Deliver a planner message, with the sender identity that its link establishes."""
-    header, node = message.header, link.node
+    header = message.header
+    node = link.node
     if header is None:
         # `peer_has_planner` is only set by a heartbeat from the member that was expected on this
         # link.
         if link.is_inbound or node is None or not link.peer_has_planner:
             return
-        ip, cport, sender = "", 0, node.node_id
+        ip = ""
+        cport = 0
+        sender = node.node_id
     elif link.probe_request is not None:
-        ip, cport, sender = link.probe_request.ip, link.probe_request.cport, header.sender
+        ip = link.probe_request.ip
+        cport = link.probe_request.cport
+        sender = header.sender
         turn.close_link(link, reasons.LinkCloseReason.REMOVED)
     elif link.is_inbound:
-        ip, cport = parse_ip_address(header.ip) or link.peer_ip, header.cport
+        ip = parse_ip_address(header.ip) or link.peer_ip
+        cport = header.cport
         sender = convert_probe_sender_id(header.sender)
     elif node is not None and node.node_id == header.sender:
-        ip, cport, sender = "", 0, node.node_id
+        ip = ""
+        cport = 0
+        sender = node.node_id
     else:
         return
     turn.request_local_action(
@@ -80,7 +89,9 @@ def record_unresponsive_node(
     Heartbeats only carry the name and slots of their own sender. Without this, a new node couldn't
     recognize the node it's replacing, or agree on what should happen to that node's slots.
     """
-    state, node_id, primary_id = turn.state, request.node_id, request.primary_id
+    state = turn.state
+    node_id = request.node_id
+    primary_id = request.primary_id
     is_valid = is_node_id(node_id) and is_node_id(primary_id)
     is_valid = is_valid and (not request.name or is_valid_aux_value(request.name))
     if not is_valid or request.config_epoch > state.actions.epoch_limit or is_banned(turn, node_id):

@@ -181,7 +181,8 @@ def _shard_view(core: GossipCore, nodes: list[Node], view_options: ClientViewOpt
 
 
 def _shard_node_view(core: GossipCore, node: Node, view_options: ClientViewOptions) -> ReplyValue:
-    tcp, tls = node.port, node.pport
+    tcp = node.port
+    tls = node.pport
     if core.config.tls_cluster:
         tcp, tls = tls, tcp
     offset = _replication_offset(core, node)

@@ -36,7 +36,8 @@ else:
             if name.startswith("_"):
                 # Tools such as freezegun and doctest inspect the globals of all modules.
                 raise AttributeError(name)
-            value = vars(self)[name] = getattr(import_module(self._name, __package__), name)
+            value = getattr(import_module(self._name, __package__), name)
+            vars(self)[name] = value
             return value
 
     ask = _LazyModule("..gossip.model.commands")

@@ -245,7 +245,8 @@ def key_range_for_core(specs: Sequence[KeySpec]) -> tuple[int, int, int]:
     """
     if not specs:
         return 0, 0, 1
-    begin, find = specs[0].begin_search, specs[0].find
+    begin = specs[0].begin_search
+    find = specs[0].find
     if len(specs) == 1 and begin == BeginAtIndex(2) and find == FindByKeyCount(0, 1, 1):
         return -2, -1, 1
     if isinstance(begin, BeginAfterKeyword) and begin.keyword == "STREAMS":

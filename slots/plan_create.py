@@ -55,7 +55,8 @@ def slot_ranges(primary_count: int) -> list[tuple[int, int]]:
         raise PlanError(f"a cluster needs 1 to {SLOT_COUNT} primaries, not {primary_count}")
     share = to_float32(SLOT_COUNT / primary_count)
     ranges = []
-    first, cursor = 0, 0.0
+    first = 0
+    cursor = 0.0
     for index in range(primary_count):
         last = round_half_away(to_float32(to_float32(cursor + share) - 1))
         if last > SLOT_COUNT or index == primary_count - 1:
@@ -87,7 +88,8 @@ def plan_create(
     nodes = [_Node(each, location_of(each)) for each in addresses]
     mixed = _interleave_by(nodes, lambda node: node.location.machine)
     mixed = _interleave_by(mixed, lambda node: node.location.zone)
-    primaries, rest = mixed[:primary_count], mixed[primary_count:]
+    primaries = mixed[:primary_count]
+    rest = mixed[primary_count:]
     shards = _assign_replicas_to_primaries(primaries, rest, replicas_per_primary)
     _spread_replicas(shards)
     return CreatePlan(
@@ -164,12 +166,15 @@ def _spread_replicas(shards: Sequence[list[_Node]]) -> None:
 
 def _try_improving_swap(shard: list[_Node], other: list[_Node]) -> bool:
     for mine, theirs in product(range(1, len(shard)), range(1, len(other))):
-        own, foreign = shard[mine], other[theirs]
+        own = shard[mine]
+        foreign = other[theirs]
         if other is shard or own.location == foreign.location:
             continue
         before = _placement_penalty(shard) + _placement_penalty(other)
-        shard[mine], other[theirs] = foreign, own
+        shard[mine] = foreign
+        other[theirs] = own
         if _placement_penalty(shard) + _placement_penalty(other) < before:
             return True
-        shard[mine], other[theirs] = own, foreign
+        shard[mine] = own
+        other[theirs] = foreign
     return False

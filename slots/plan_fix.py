@@ -232,7 +232,9 @@ def _cover_unassigned_slots(
     slots: SlotSet, primaries: Sequence[NodeView], slot_counts: dict[str, int]
 ) -> list[SlotRepair]:
     """Assign uncovered slots. Empty slots go in contiguous runs to balance the nodes."""
-    repairs, empty, owner_ids = [], [], []
+    repairs = []
+    empty = []
+    owner_ids = []
     for slot in slots:
         repair = _SlotRepairBuilder.of(slot, primaries).repair_uncovered_slot(slot_counts)
         slot_counts[repair.owner_id] += 1
@@ -257,7 +259,9 @@ class _Diagnosis:
 
     @classmethod
     def of(cls, primaries: Sequence[NodeView], search_several_owners: bool) -> "_Diagnosis":
-        covered, claimed_twice, stray = SlotSet(), SlotSet(), SlotSet()
+        covered = SlotSet()
+        claimed_twice = SlotSet()
+        stray = SlotSet()
         marks: set[int] = set()
         for view in primaries:
             claimed_twice |= covered & view.claimed_slots
@@ -308,7 +312,8 @@ class _SlotRepairBuilder:
         self, node: NodeView, owner: NodeView, reason: str, *, is_new_owner: bool = False
     ) -> None:
         """Point a node at the slot's owner, move its keys there, and close the slot on it."""
-        slot, key_count = self.slot, self._key_count(node)
+        slot = self.slot
+        key_count = self._key_count(node)
         is_marked = slot in node.importing or slot in node.migrating
         if is_new_owner or slot in node.claimed_slots:
             self._announce_owner(node, owner, reason)

@@ -46,7 +46,8 @@ def spread_primaries(
     """
     current = (0,) * len(shards)
     # A choice has the index of the primary in each shard. Try the most promising ones first.
-    queue, seen = [(_excess(shards, domains, current), 0, current)], {current}
+    queue = [(_excess(shards, domains, current), 0, current)]
+    seen = {current}
     while queue and len(seen) < _SPREAD_CANDIDATES_MAX:
         remaining, failover_count, choice = heappop(queue)
         if not remaining:
@@ -71,5 +72,6 @@ def _excess(
     """Return by how many primaries the domains exceed what the cluster can lose."""
     counts = Counter(each for shard, at in zip(shards, choice, strict=True) for each in shard[at])
     # With two zones, one of them always has half. The machines can still be balanced.
-    sizes, limit = Counter(each.kind for each in domains), (len(shards) - 1) // 2
+    sizes = Counter(each.kind for each in domains)
+    limit = (len(shards) - 1) // 2
     return sum(max(0, n - limit) for each, n in counts.items() if sizes[each.kind] > 2)

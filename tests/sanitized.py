@@ -19,12 +19,12 @@ from typing import Final
 ROOT: Final = Path(__file__).parents[1]
 #: The tests that run if the command line names none.
 _DEFAULT_TESTS: Final = (
-    *("tests/node/core", "tests/fuzz/test_core.py", "tests/security"),
-    *("tests/fuzz/test_lua_values.py", "tests/fuzz/test_byte_loops.py"),
+    "tests/node/core", "tests/fuzz/test_core.py", "tests/security",
+    "tests/fuzz/test_lua_values.py", "tests/fuzz/test_byte_loops.py",
     "tests/fuzz/test_split_requests.py",
-    *("tests/node/formats/rdb/test_corruption.py", "tests/node/runtime/test_held_replies.py"),
-    *("tests/node/runtime/test_threads.py", "tests/node/commands/test_edge_cases.py"),
-    *("tests/differential/test_blocking.py", "tests/cluster/test_racing_queues.py"),
+    "tests/node/formats/rdb/test_corruption.py", "tests/node/runtime/test_held_replies.py",
+    "tests/node/runtime/test_threads.py", "tests/node/commands/test_edge_cases.py",
+    "tests/differential/test_blocking.py", "tests/cluster/test_racing_queues.py",
     # This would take a minute.
     "--ignore=tests/node/core/test_expired_keys.py",
     # This measures Lua's memory usage.
@@ -32,13 +32,16 @@ _DEFAULT_TESTS: Final = (
     # This measures CPU time and resident memory, which the sanitizers inflate.
     "--ignore=tests/security/test_junk_floods.py",
     # These start many interpreters, but don't exercise the core.
-    *("--ignore=tests/node/core/test_core_selection.py", "--ignore=tests/security/test_tools.py"),
-)
+    "--ignore=tests/node/core/test_core_selection.py", "--ignore=tests/security/test_tools.py",
+)  # fmt: skip
 #: These then run again with every value compressed.
 _COMPRESSED_TESTS: Final = (
-    *("tests/node/core/test_twin_loop.py", "tests/node/core/test_twin_store.py"),
-    *("tests/node/core/test_snapshots.py", "tests/node/commands/test_sort.py"),
-    *("tests/fuzz/test_core.py", "--compress-values"),
+    "tests/node/core/test_twin_loop.py",
+    "tests/node/core/test_twin_store.py",
+    "tests/node/core/test_snapshots.py",
+    "tests/node/commands/test_sort.py",
+    "tests/fuzz/test_core.py",
+    "--compress-values",
 )
 _PYTEST_ARGS: Final = ("-m", "pytest", "-n", "2", "--dist", "worksteal")
 _SANITIZER_FLAGS: Final = "-fsanitize=address,undefined"

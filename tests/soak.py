@@ -92,7 +92,8 @@ def soak(minutes: float, first_seed: int, jobs: Mapping[str, str] = JOBS) -> int
     """Run rounds of jobs for `minutes`, and return the number of failed jobs."""
     started_s = time.monotonic()
     deadline_s = started_s + minutes * 60
-    done = failed = 0
+    done = 0
+    failed = 0
     seed = first_seed
     # A short run doesn't finish a round, so the seed also selects the order of the other jobs.
     names = deque(name for name in jobs if name not in _FIRST_JOBS)

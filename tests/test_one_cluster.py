@@ -18,7 +18,8 @@ from .support.admin_commands import run_admin
 
 def test_cluster_client_follows_redirects_while_admin_cli_completes_migration() -> None:
     with LocalCluster(primaries=2, replicas=0, seed=1, node_timeout_ms=15_000) as cluster:
-        client, slot = cluster.client(), key_slot(b"tag")
+        client = cluster.client()
+        slot = key_slot(b"tag")
         client.set("{tag}old", 1)
         source = cluster.primary_of("tag")
         (target,) = (node for node in cluster.nodes if node is not source)

@@ -89,7 +89,9 @@ def test_data_survives_crash_after_bgsave_or_aof_rewrite(command: str, tmp_path:
 
 
 def test_large_value_round_trips_over_tls(tmp_path: Path) -> None:
-    authority, identity, trusted = trustme.CA(), tmp_path / "server.pem", tmp_path / "ca.pem"
+    authority = trustme.CA()
+    identity = tmp_path / "server.pem"
+    trusted = tmp_path / "ca.pem"
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(str(identity))
     authority.cert_pem.write_to_path(str(trusted))
     reserved = reserve_port()

@@ -165,18 +165,13 @@ VIOLATION_CASES = {
         "import time\ntime.sleep(1)\n",
         "hand in a later `now`",
     ),
-    "check_code_length, file": ("node/a.py", "a = 1\n" * 501, "501 lines, 500 at most"),
-    "check_code_length, class": (
-        "node/a.py",
-        "class add:\n" + "    a = 1\n" * 1000,
-        "1001 lines, 1000 at",
-    ),
-    "check_code_length, function": (
+    "check_unpacked_literals": ("node/a.py", "print(*(1, 2), 3)\n", "an unpacked literal"),
+    "check_function_length, function": (
         "node/a.py",
         "class A:\n    def f(self) -> None:\n" + "        self.f()\n" * 70,
         "f has 71 lines, 70 at most",
     ),
-    "check_code_length, Cython": (
+    "check_function_length, Cython": (
         "node/a.pxi",
         "cdef inline int add(int a) except -1:\n" + "    add(a)\n" * 70,
         "add has 71 lines, 70 at most",

@@ -77,7 +77,9 @@ def rejoin_delay_ms(config: Config) -> int:
 
 def request_promises(turn: GossipTurn) -> None:
     """Request a promise from each voter that hasn't made one. Called until we serve."""
-    state, request, now = turn.state, turn.state.elections.promise_request, turn.now
+    state = turn.state
+    request = turn.state.elections.promise_request
+    now = turn.now
     if not state.is_voter(state.myself):
         return
     if not request.pending_id or request.epoch != state.current_epoch:
@@ -113,7 +115,8 @@ def on_promise_reply(turn: GossipTurn, voter: Node, header: Header) -> None:
 
 def has_majority_of_promises(turn: GossipTurn) -> bool:
     """Return whether a majority has promised, and the epoch hasn't changed since."""
-    state, request = turn.state, turn.state.elections.promise_request
+    state = turn.state
+    request = turn.state.elections.promise_request
     if not request.pending_id or state.current_epoch != request.epoch:
         return False
     promised = sum(

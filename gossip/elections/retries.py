@@ -49,13 +49,15 @@ def _retry_by_rank(turn: GossipTurn, election: Election, reason: ElectionEndReas
 
 
 def _retry_after(turn: GossipTurn, election: Election, delay_ms: int) -> None:
-    election.epoch, election.starts_at = None, turn.now + delay_ms
+    election.epoch = None
+    election.starts_at = turn.now + delay_ms
     election.early_retries += 1
 
 
 def record_own_request(turn: GossipTurn, election: Election, primary: Node) -> None:
     """Remember what this node's request was based on, and forget the rivals of the last one."""
-    election.has_rival = election.is_overtaken_by_other_shard = False
+    election.has_rival = False
+    election.is_overtaken_by_other_shard = False
     election.requested_at_offset = turn.local_data.replication_offset()
     election.requested_slots = primary.slot_mask
 
@@ -108,7 +110,8 @@ def _is_request_outdated(turn: GossipTurn, election: Election) -> bool:
 
     This replica may have been applying the last writes, or have claimed slots that had just moved.
     """
-    state, primary = turn.state, turn.state.primary_of(turn.state.myself)
+    state = turn.state
+    primary = turn.state.primary_of(turn.state.myself)
     has_advanced = turn.local_data.replication_offset() > election.requested_at_offset
     return (has_advanced and primary is not None and primary.is_fast_failure) or any(
         owner.slot_mask & election.requested_slots

@@ -22,7 +22,8 @@ from ..protocol.messages import Header
 
 def process_role_and_slots(turn: GossipTurn, link: Link, sender: Node, header: Header) -> None:
     """Process the sender's role and its claim."""
-    state, had_slots = turn.state, bool(sender.slot_mask)
+    state = turn.state
+    had_slots = bool(sender.slot_mask)
     if _check_is_late(turn, sender, header):
         return
     if must_confirm_claim(turn, sender, header.config_epoch, header.slots, link):

@@ -55,7 +55,8 @@ UNUSUAL_NODE_FLAGS: Final = (
 
 def on_tick(turn: GossipTurn) -> None:
     """Update the schedule, and send the pings that are due."""
-    state, heartbeats = turn.state, turn.state.heartbeats
+    state = turn.state
+    heartbeats = turn.state.heartbeats
     if state.is_large_cluster and turn.is_due(heartbeats.next_round_at):
         _ping_a_random_node(turn)
         _ping_overdue_nodes(turn)
@@ -70,22 +71,28 @@ def on_tick(turn: GossipTurn) -> None:
 
 def _schedule_pings(turn: GossipTurn) -> None:
     """Give each linked member its ping interval (step 2)."""
-    state, config, myself = turn.state, turn.config, turn.state.myself
-    voters, frequent_ms = state.voters, max(TICK_MS, ping_interval_ms(turn))
+    state = turn.state
+    config = turn.config
+    myself = turn.state.myself
+    voters = state.voters
+    frequent_ms = max(TICK_MS, ping_interval_ms(turn))
     rare_ms = max(TICK_MS, config.ping_interval_ms or config.node_timeout_ms // 2)
     if turn.is_unsettled or not turn.is_due(state.last_event_at + _SPREAD_CHANGE_MS):
         rare_ms = frequent_ms
     shard_ms = min(frequent_ms, SHARD_PING_INTERVAL_MS)
-    endorser_ms = replica_ms = min(shard_ms, lease.renewal_interval_ms(state.lease))
+    endorser_ms = min(shard_ms, lease.renewal_interval_ms(state.lease))
+    replica_ms = endorser_ms
     if replica_lag.announces_offset(turn):
         replica_ms = min(replica_ms, replica_lag.ANNOUNCE_INTERVAL_MS)
-    endorsers, is_large = set(lease.endorsers(turn)), state.is_large_cluster
+    endorsers = set(lease.endorsers(turn))
+    is_large = state.is_large_cluster
     primary_id = myself.replica_of or myself.node_id
     # A replica whose primary is silent may itself be cut off from the voters.
     primary = state.nodes.get(primary_id, myself)
     watches_voters = myself.node_id in voters or (primary.ping_sent_at and not primary.is_failing)
     # Each entry has the node, its interval, and whether only a reply to this node counts.
-    schedule = state.heartbeats.schedule = []
+    schedule = []
+    state.heartbeats.schedule = schedule
     for node in state.heartbeats.gossip_order:
         if node in state.membership.unlinked_nodes:
             continue
@@ -109,8 +116,11 @@ def select_pings(turn: GossipTurn) -> list[Node]:
 
     Once one ping is due, the others may be a third of their interval early, which saves wakeups.
     """
-    heartbeats, now, selected = turn.state.heartbeats, turn.now, []
-    is_waking_up, heartbeats.next_ping_at = now + TICK_MS // 2 >= heartbeats.next_ping_at, NEVER
+    heartbeats = turn.state.heartbeats
+    now = turn.now
+    selected = []
+    is_waking_up = now + TICK_MS // 2 >= heartbeats.next_ping_at
+    heartbeats.next_ping_at = NEVER
     for node, interval_ms, needs_own_reply in heartbeats.schedule:
         last_at = node.replied_to_us_at if needs_own_reply else node.pong_received_at or 0
         if node.ping_sent_at is not None:
@@ -184,7 +194,8 @@ def maintain_links(turn: GossipTurn) -> None:
 
 def _reconnect_if_silent(turn: GossipTurn, node: Node) -> None:
     """Replace the link to a node whose reply is overdue (step 4)."""
-    link, timeout_ms = node.outbound_link, turn.config.node_timeout_ms
+    link = node.outbound_link
+    timeout_ms = turn.config.node_timeout_ms
     if link is None or not link.is_up or node.ping_sent_at is None:
         return
     silent_at = max(node.ping_sent_at, link.data_received_at or 0, link.created_at)
@@ -212,7 +223,8 @@ def _reconnect_if_silent(turn: GossipTurn, node: Node) -> None:
 
 def _ping_a_random_node(turn: GossipTurn) -> None:
     """Once per second, pick five members, and ping the one with the oldest reply, as in Redis."""
-    heartbeats, nodes = turn.state.heartbeats, turn.state.heartbeats.gossip_order
+    heartbeats = turn.state.heartbeats
+    nodes = turn.state.heartbeats.gossip_order
     if heartbeats.next_round_at < heartbeats.next_random_ping_at:
         return
     heartbeats.next_random_ping_at = heartbeats.next_round_at + RANDOM_PING_INTERVAL_MS
@@ -232,9 +244,12 @@ def _ping_overdue_nodes(turn: GossipTurn) -> None:
 
     If all nodes checked all members at once, gossip couldn't save any pings (see `liveness`).
     """
-    state, heartbeats, interval_ms = turn.state, turn.state.heartbeats, ping_interval_ms(turn)
+    state = turn.state
+    heartbeats = turn.state.heartbeats
+    interval_ms = ping_interval_ms(turn)
     period_ms = max(TICK_MS, interval_ms // MEMBER_CHECKS_PER_PING_INTERVAL)
-    round_count, node_count = -(-period_ms // _ROUND_MAX_MS), _assign_liveness_bits(state)
+    round_count = -(-period_ms // _ROUND_MAX_MS)
+    node_count = _assign_liveness_bits(state)
     started_at = max(heartbeats.next_round_at, turn.now - TICK_MS)
     heartbeats.next_round_at = started_at + period_ms // round_count
     turn.wake_at(heartbeats.next_round_at)

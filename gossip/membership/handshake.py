@@ -123,7 +123,8 @@ def on_meet_from_unknown_node(turn: GossipTurn, link: Link, message: Meet) -> No
 
 def on_handshake_reply(turn: GossipTurn, node: Node, link: Link, message: Heartbeat) -> Node | None:
     """Finish a handshake once the peer has sent its ID. Return the new member, if any."""
-    header, state = message.header, turn.state
+    header = message.header
+    state = turn.state
     if header.sender == state.myself.node_id:
         _end_handshake(turn, node, reasons.HandshakeEndReason.MYSELF)
         return None
@@ -147,7 +148,9 @@ def on_handshake_reply(turn: GossipTurn, node: Node, link: Link, message: Heartb
     # The node may not have added us yet, so keep sending MEET until it pings us.
     node.flags = node.flags & ~NodeFlag.HANDSHAKE | NodeFlag.MEET | role
     node.replica_of = header.replica_of
-    node.port, node.pport, node.cport = header.port, header.pport, header.cport
+    node.port = header.port
+    node.pport = header.pport
+    node.cport = header.cport
     if header.ip:
         node.ip = header.ip
     state.mark_outbound_link_up(link)
@@ -167,7 +170,10 @@ def on_wrong_identity(turn: GossipTurn, node: Node, found_node_id: str) -> None:
     turn.emit(events.AddressLost(node.node_id, found_node_id))
     turn.close_link(node.outbound_link, reasons.LinkCloseReason.WRONG_IDENTITY)
     turn.state.set_unhealthy_flag(node, NodeFlag.NOADDR)
-    node.ip, node.port, node.pport, node.cport = "", 0, 0, 0
+    node.ip = ""
+    node.port = 0
+    node.pport = 0
+    node.cport = 0
     record_connect_failure(turn, node)
     turn.schedule_save()
 

@@ -48,7 +48,8 @@ def check_all(state: ClusterState) -> None:
 
 
 def _check_phase(state: ClusterState) -> None:
-    myself, phase = state.myself, state.availability.phase
+    myself = state.myself
+    phase = state.availability.phase
     if not state.availability.has_verified_data:
         _require(myself.is_primary, "a replica has unverified data")
         _require(phase is not Phase.REJOINING, "a primary has skipped the data comparison")
@@ -61,7 +62,8 @@ def _check_phase(state: ClusterState) -> None:
 
 
 def _find_node_violation(state: ClusterState, node_id: NodeId, node: Node) -> str | None:
-    flags, mask = node.flags, node.slot_mask
+    flags = node.flags
+    mask = node.slot_mask
     if node.node_id != node_id:
         return "a node is stored under the wrong ID"
     if (mask != 0) != (node_id in state.slot_owners):
@@ -96,7 +98,8 @@ def _find_link_tracking_violation(state: ClusterState, node: Node) -> str | None
 
 def check_cheap(state: ClusterState) -> None:
     """Check the invariants that are cheap enough for every step in production."""
-    myself, flags = state.myself, state.myself.flags
+    myself = state.myself
+    flags = state.myself.flags
     if state.nodes.get(myself.node_id) is not myself:
         raise BrokenInvariant("this node is missing from its node table")
     if myself.config_epoch > state.current_epoch:

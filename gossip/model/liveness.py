@@ -41,7 +41,8 @@ class NodeBitIndex:
         """Return a node's bit, assigning the next free one to a new node."""
         bit = self.bit_by_id.get(node_id)
         if bit is None:
-            bit = self.bit_by_id[node_id] = 1 << len(self.ids_by_bit)
+            bit = 1 << len(self.ids_by_bit)
+            self.bit_by_id[node_id] = bit
             self.ids_by_bit.append(node_id)
         return bit
 
@@ -153,7 +154,8 @@ class Liveness:
     def merge_reply_times(self, parsed: ParsedGossipSection, latest_s: int) -> None:
         """Merge a section's reply times, ignoring any that are later than `latest_s`."""
         fresh_s = latest_s - RECENT_REPLY_MAX_AGE_S
-        known, new_replies = self.nodes_replied_since(fresh_s), 0
+        known = self.nodes_replied_since(fresh_s)
+        new_replies = 0
         for second, mask in parsed.reply_masks_by_second.items():
             if self.oldest_relevant_second <= second <= latest_s:
                 self.reply_masks_by_second[second] = (

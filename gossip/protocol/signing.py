@@ -103,7 +103,8 @@ class Signer:
 
         Raise SignatureError if a record fails verification.
         """
-        buffer, start = self._buffer, 0
+        buffer = self._buffer
+        start = 0
         buffer += data
         contents = []
         while len(buffer) - start >= _LENGTH_BYTES:
@@ -144,7 +145,8 @@ class _MacKey:
         self._outer = sha256(bytes(byte ^ 0x5C for byte in block))
 
     def mac(self, number: int, record: bytes) -> bytes:
-        inner, outer = self._inner.copy(), self._outer.copy()
+        inner = self._inner.copy()
+        outer = self._outer.copy()
         inner.update(number.to_bytes(8) + record)
         outer.update(inner.digest())
         return outer.digest()[:_MAC_BYTES]

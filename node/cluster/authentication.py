@@ -186,7 +186,8 @@ class NodeAuthentication:
 
     def start_handshake(self, node_id: NodeId, address: Address, login: bytes) -> OutboundHandshake:
         """Start a handshake with the node that is expected at an address."""
-        own_id, tag = self._gossip_core.node_id, self._gossip_core.view.cluster_id_hash
+        own_id = self._gossip_core.node_id
+        tag = self._gossip_core.view.cluster_id_hash
         greeting = Greeting(self._new_nonce(), own_id, node_id, tag, address, login)
         return OutboundHandshake(self._config, greeting)
 
@@ -223,7 +224,8 @@ class NodeAuthentication:
         raise SYNTAX_ERROR
 
     def _issue_challenge(self, session: Session, greeting: Greeting) -> bytes:
-        nonce, tag = self._new_nonce(), self._gossip_core.view.cluster_id_hash
+        nonce = self._new_nonce()
+        tag = self._gossip_core.view.cluster_id_hash
         signer = Signer(
             nonce, greeting.nonce, is_outbound=False, context=greeting.signing_context(tag)
         )
@@ -233,7 +235,8 @@ class NodeAuthentication:
     def _verify_proof(
         self, session: Session, pending_challenge: _PendingChallenge, proof: bytes
     ) -> bytes:
-        greeting, signer = pending_challenge.greeting, pending_challenge.signer
+        greeting = pending_challenge.greeting
+        signer = pending_challenge.signer
         signer.set_secrets(self._config.cluster_secrets)
         try:
             signer.verify_proof(proof)
@@ -261,7 +264,8 @@ class NodeAuthentication:
         # As on the bus, a node that doesn't have a cluster ID yet fits into any cluster.
         if tag and greeting.cluster_id_hash not in (0, tag):
             return "the nodes belong to different clusters"
-        config, (host, port) = self._config, greeting.dialed_address
+        config = self._config
+        (host, port) = greeting.dialed_address
         local_host, _, local_port = session.local_address.rpartition(":")
         # The address in nodes.conf doesn't count, because it may be this node's former address.
         hosts = map(_canonical_host, (local_host, config.cluster_announce_ip or local_host))
@@ -283,7 +287,8 @@ class NodeAuthentication:
             user = self._accounts.maybe_user(login.removeprefix(USER_LOGIN_PREFIX))
         if user is None or not user.is_enabled:
             return False
-        session.acl_user, session.authenticated = user, True
+        session.acl_user = user
+        session.authenticated = True
         if user is not self._accounts.peer_node_user:
             # This node doesn't have the user's password, so it must redirect instead of forwarding.
             session.start_feature(ClusterAwareClient())

@@ -142,7 +142,8 @@ class DataGuard:
         if source is not None and self._replication.history_in_own_shard() is not None:
             return
         yield from self.other_primaries_histories()
-        followed, now_ms = self._followed_primary, self._context.clock.monotonic_ms
+        followed = self._followed_primary
+        now_ms = self._context.clock.monotonic_ms
         if followed is not None and (primary := followed.link.node) is not None:
             is_answering = now_ms - (primary.ping_sent_at or now_ms) < _PRIMARY_REPLY_MAX_MS
             if is_answering and not primary.is_failing:
@@ -276,7 +277,8 @@ class DataGuard:
     def _add_key(self, job: _Job, key: bytes) -> None:
         """Select a key if it still exists. Raise LookupError if there are too many."""
         assert job.keys is not None
-        slot, databases = key_slot(key), self._context.keyspace.existing_databases()
+        slot = key_slot(key)
+        databases = self._context.keyspace.existing_databases()
         if slot not in job.slots or key in job.keys.get(slot, ()):
             return
         if any(database.get_even_if_expired(key) is not None for database in databases):
@@ -341,7 +343,8 @@ class DataGuard:
 
     def on_disk_error(self, failure: OSError) -> None:
         """Back off, because a snapshot from the primary or a set-aside file couldn't be written."""
-        last, now_ms = self._current_backoff(), self._context.clock.monotonic_ms
+        last = self._current_backoff()
+        now_ms = self._context.clock.monotonic_ms
         delay_ms = _INITIAL_BACKOFF_MS if last is None else min(2 * last.delay_ms, _BACKOFF_MAX_MS)
         error = failure.strerror or type(failure).__name__
         self._disk_error_backoff = _DiskErrorBackoff(
@@ -362,7 +365,8 @@ class DataGuard:
 
     def _current_backoff(self) -> _DiskErrorBackoff | None:
         """Return the current backoff, after ending it if its cause no longer applies."""
-        backoff, replication = self._disk_error_backoff, self._replication
+        backoff = self._disk_error_backoff
+        replication = self._replication
         if backoff is not None:
             late_ms = self._context.clock.monotonic_ms - backoff.until_ms
             is_abandoned = backoff.primary_at_error is None and late_ms > _BACKOFF_EXPIRY_MS

@@ -72,14 +72,16 @@ class ShardHistory:
 
     def update_shard_id(self, followed_id: NodeId | None) -> None:
         """Keep the history's shard ID up to date, since a shard can be renamed."""
-        myself, replication = self._state.myself, self._replication
+        myself = self._state.myself
+        replication = self._replication
         is_following = replication.is_synced and myself.replica_of == followed_id
         if is_following or (myself.is_primary and not replication.is_replica):
             replication.lineage.assign_to_shard(myself.shard_id)
 
     def restore(self) -> None:
         """Restore the history, replication ID and offset of the data loaded at startup."""
-        replication, lineage = self._replication, self._replication.lineage
+        replication = self._replication
+        lineage = self._replication.lineage
         loaded = self._persistence.loaded_history_reader
         position = self._persistence.loaded_stream_position
         lineage.replace_history(loaded.record)
@@ -97,7 +99,8 @@ class ShardHistory:
             or has_unknown_keys
             or self._persistence.loaded_expired_keys
         ):
-            branch, position = branch_id_of(replication.new_replid()), None
+            branch = branch_id_of(replication.new_replid())
+            position = None
             # Without a position to count from, the size only reflects the time of the last rewrite.
             # It must not let a replica outrank its primary.
             is_unranked = self._context.keyspace.is_replica and not loaded.record.lineage
@@ -123,7 +126,8 @@ class ShardHistory:
 
     def _is_unranked_replica(self) -> bool:
         """Return whether this replica has loaded data that must never replace its primary's."""
-        config, loaded = self._context.config, self._persistence.loaded_history_reader
+        config = self._context.config
+        loaded = self._persistence.loaded_history_reader
         if not self._context.keyspace.is_replica or config.cluster_durable:
             return False
         # Without persistence, a snapshot may be of any age, and the primary rightly starts empty.
@@ -138,7 +142,8 @@ class ShardHistory:
 
     def _has_loaded_redis_aof_as_primary(self) -> bool:
         """Return whether this primary's data can't be compared, but is presumably the newest."""
-        config, loaded = self._context.config, self._persistence.loaded_history_reader
+        config = self._context.config
+        loaded = self._persistence.loaded_history_reader
         is_continued = self._follows_other_server and loaded.command_bytes_after_record
         has_history = loaded.has_stored_history or loaded.record.lineage
         if loaded.is_file_corrupt or (has_history and not is_continued):

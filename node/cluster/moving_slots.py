@@ -32,8 +32,13 @@ class MovingSlots:
         outdated_keys: OutdatedKeys,
         run_command: Callable[[Request], object],
     ) -> None:
-        self._context, self._state, self._routing, self._stream = context, state, routing, stream
-        self._guard, self._outdated_keys, self._run_command = guard, outdated_keys, run_command
+        self._context = context
+        self._state = state
+        self._routing = routing
+        self._stream = stream
+        self._guard = guard
+        self._outdated_keys = outdated_keys
+        self._run_command = run_command
         self.replica_leftovers = ReplicaLeftovers(context.keyspace)
         #: Called when the slot record, this node's slots or `is_serving_primary` change.
         self.slot_record_listeners: list[Callable[[], None]] = []
@@ -43,11 +48,13 @@ class MovingSlots:
         #: Whether the current changes are caused by `give_up_exported_slots`.
         self.is_giving_up_slots = False
         self._applied_slot_state: tuple[SlotRecord, int, bool, bool] | None = None
-        self._moving_slots = self._closed_slots = 0
+        self._moving_slots = 0
+        self._closed_slots = 0
 
     def apply_slot_record(self) -> None:
         """Replicate the slot record, close the released slots, and hide the keys in transit."""
-        state, record = self._state, self._state.slot_record
+        state = self._state
+        record = self._state.slot_record
         self._stream.send_if_changed()
         owned = (state.shard_primary(state.myself) or state.myself).slot_mask
         slot_state = record, owned, state.myself.is_primary, state.is_serving_primary
@@ -55,7 +62,8 @@ class MovingSlots:
             return
         self._applied_slot_state = slot_state
         moving = record.atomically_moving_slots
-        ended, self._moving_slots = self._moving_slots & ~moving, moving
+        ended = self._moving_slots & ~moving
+        self._moving_slots = moving
         closed = record.released_slots & state.myself.slot_mask
         if closed != self._closed_slots:
             self._closed_slots = closed

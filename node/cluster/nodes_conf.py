@@ -18,7 +18,8 @@ class NodesConf:
     """The variables that other parts of the node keep in nodes.conf."""
 
     def __init__(self, core: GossipCore, runtime: ClusterRuntime) -> None:
-        self._core, self._runtime = core, runtime
+        self._core = core
+        self._runtime = runtime
 
     def save(self) -> None:
         """Write and sync the file, or stop the node if that fails."""

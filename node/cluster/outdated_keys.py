@@ -89,9 +89,15 @@ class OutdatedKeys:
         trimmer: SlotTrimmer,
         durable_shard: Shard,
     ) -> None:
-        self._context, self._keyspace, self._loading = context, context.keyspace, loading
-        self._state, self._routing_state, self._table = state, routing_state, routing_state.table
-        self._guard, self._trimmer, self._durable_shard = guard, trimmer, durable_shard
+        self._context = context
+        self._keyspace = context.keyspace
+        self._loading = loading
+        self._state = state
+        self._routing_state = routing_state
+        self._table = routing_state.table
+        self._guard = guard
+        self._trimmer = trimmer
+        self._durable_shard = durable_shard
         #: The slots that aren't CURRENT.
         self._key_states: dict[int, KeyState] = {}
         #: When to check for keys in other nodes' slots, or None if no check is scheduled.
@@ -99,7 +105,8 @@ class OutdatedKeys:
 
     def _transition(self, event: KeyEvent, slots: Iterable[int]) -> None:
         # PERFORMANCE: a migration changes thousands of slots, and hashing an enum calls Python.
-        states, slots = self._key_states, set(slots)
+        states = self._key_states
+        slots = set(slots)
         known = slots & states.keys()
         groups = {old: [slot for slot in known if states[slot] is old] for old in KeyState}
         groups[KeyState.CURRENT] += slots - known
@@ -125,7 +132,9 @@ class OutdatedKeys:
         the owner has newer data. They are set aside once slot ownership has settled. If there are
         other shards, that file's unassigned slots keep their keys, but aren't claimed.
         """
-        table, my_id, log = self._table, self._routing_state.my_id, self._context.log
+        table = self._table
+        my_id = self._routing_state.my_id
+        log = self._context.log
         moving = SlotSet(self._state.slot_record.atomically_moving_slots).flags()
         filled_slots = [slot for slot in self._keyspace.non_empty_slots() if not moving[slot]]
         if not filled_slots:
@@ -180,7 +189,8 @@ class OutdatedKeys:
 
     def on_migrations_ended(self, ended: int) -> None:
         """Handle the keys that atomic migrations have left on this primary."""
-        state, importing = self._state, self._state.importing_from
+        state = self._state
+        importing = self._state.importing_from
         if left := ended & state.assigned_slots & ~state.myself.slot_mask:
             slots = [slot for slot in slots_in(left) if slot not in importing]
             self._discard_outdated("their migration has ended", slots)
@@ -240,7 +250,8 @@ class OutdatedKeys:
         """
         if self._durable_shard.latest_shard_record is not None:
             return []
-        table, my_id = self._table, self._routing_state.my_id
+        table = self._table
+        my_id = self._routing_state.my_id
         return [
             slot
             for slot in self._keyspace.non_empty_slots()

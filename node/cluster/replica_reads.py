@@ -20,9 +20,12 @@ class ReplicaReads:
         get_offset: Callable[[], int],
         on_change: Callable[[Collection[int]], None],
     ) -> None:
-        self._state, self._get_offset, self._on_change = state, get_offset, on_change
+        self._state = state
+        self._get_offset = get_offset
+        self._on_change = on_change
         #: The slots that the primary has gained, possibly ahead of the stream, and when.
-        self._arriving_mask = self._gained_at_ms = 0
+        self._arriving_mask = 0
+        self._gained_at_ms = 0
         #: An offset that the primary has reported since then. The news may come from another node.
         self._needed_offset: int | None = None
         #: The slots that were unclaimed at that offset, and so have to wait for a later one.
@@ -40,7 +43,8 @@ class ReplicaReads:
     def on_primary_gained_slots(self, slots: Collection[int], now_ms: int) -> None:
         """Close the slots until this replica has caught up."""
         self._arriving_mask |= SlotSet.of(slots).mask
-        self._gained_at_ms, self._needed_offset = now_ms, None
+        self._gained_at_ms = now_ms
+        self._needed_offset = None
         self.open_arrived_slots()
 
     def on_owner_reported(self, mask: int, owner_id: str, now_ms: int) -> None:
@@ -81,6 +85,7 @@ class ReplicaReads:
         self._update()
 
     def _update(self) -> None:
-        before, self.closed_mask = self.closed_mask, self._arriving_mask | self._unrecorded_mask
+        before = self.closed_mask
+        self.closed_mask = self._arriving_mask | self._unrecorded_mask
         if before != self.closed_mask:
             self._on_change([*slots_in(before ^ self.closed_mask)])

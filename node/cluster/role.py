@@ -20,8 +20,10 @@ class ReplicationRole:
         replication: Replication,
         state: ClusterView,
     ) -> None:
-        self._context, self._persistence = context, persistence
-        self._replication, self._state = replication, state
+        self._context = context
+        self._persistence = persistence
+        self._replication = replication
+        self._state = state
         #: The shard that this node was in when it last started to follow a primary.
         self._followed_shard_id = ""
         context.config.on_change("tls-replication", self._on_transport_changed)

@@ -198,7 +198,8 @@ class Settler:
         return False
 
     def _may_skip(self, node: Node, wait: Settlement) -> bool:
-        config, now_ms = self._context.config, self._context.clock.monotonic_ms
+        config = self._context.config
+        now_ms = self._context.clock.monotonic_ms
         if wait.subject is not Subject.COPIED_KEYS:
             if node.is_failed:
                 self._lagging.pop(node.node_id, None)

@@ -69,7 +69,8 @@ class ShutdownHandover:
                 self._context.log.notice(f"Asking replica {replica} to take over.")
                 args = (b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", node_id.encode())
                 self._replication.append_to_stream(encode_command(args))
-                self._chosen_replica, self._replica_last_seen_ms = peer, now_ms
+                self._chosen_replica = peer
+                self._replica_last_seen_ms = now_ms
                 return True
         return False
 

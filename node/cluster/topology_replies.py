@@ -34,7 +34,8 @@ class TopologyReplies:
         self._discard_outdated_replies()
         reply = self._slots_replies.get((encoder, options))
         if reply is None:
-            reply = self._slots_replies[encoder, options] = self._encode_slots(encoder, options)
+            reply = self._encode_slots(encoder, options)
+            self._slots_replies[encoder, options] = reply
         return reply
 
     def shards(self, encoder: Resp2, options: views.ClientViewOptions) -> bytes:
@@ -48,7 +49,8 @@ class TopologyReplies:
 
     def _discard_outdated_replies(self) -> dict[NodeId, int]:
         """Clear the caches if the topology has changed, and return the offset of each node."""
-        core, nodes = self._core, self._core.view.nodes.values()
+        core = self._core
+        nodes = self._core.view.nodes.values()
         offsets = {node.node_id: node.replication_offset for node in nodes}
         offsets[core.node_id] = core.own_offset()
         # A replica with offset 0 is shown as loading.

@@ -49,7 +49,8 @@ class SlotTrimmer:
     """Deletes the keys of moved slots on one node."""
 
     def __init__(self, context: NodeContext, routing_state: RoutingState) -> None:
-        self._context, self._keyspace = context, context.keyspace
+        self._context = context
+        self._keyspace = context.keyspace
         self._routing_state = routing_state
         self._pending_slots = context.keyspace.discarded_slots
         #: The number of slots whose deletion has started, and how many of them were fully
@@ -79,7 +80,8 @@ class SlotTrimmer:
 
     def delete_slot_keys(self, slots: Iterable[int]) -> int:
         """Start deleting all keys in the given slots, and return their number."""
-        slots, keyspace = list(slots), self._keyspace
+        slots = list(slots)
+        keyspace = self._keyspace
         for listener in keyspace.slot_deletion_listeners:
             listener(slots)
         filled_slots = keyspace.slots_with_keys(slots)
@@ -98,7 +100,8 @@ class SlotTrimmer:
         # In a durable shard, the data must match the log even if this node steps down.
         if self._context.config.cluster_durable or self._keyspace.is_replica:
             return slots
-        table, my_id = self._routing_state.table, self._routing_state.my_id
+        table = self._routing_state.table
+        my_id = self._routing_state.my_id
         return [slot for slot in slots if table.owner(slot) == my_id or slot in table.importing]
 
     def cancel_pending(self) -> None:
@@ -153,7 +156,8 @@ class SlotTrimmer:
     def _delete_keys(
         self, database: Database, slot: int, keys: list[bytes], target: PropagationTarget
     ) -> None:
-        effects, lazy_free = self._keyspace.effects, self._context.lazy_free
+        effects = self._keyspace.effects
+        lazy_free = self._context.lazy_free
         if len(keys) == database.count_keys_in_slot(slot):
             lazy_free.enqueue_removed_keys(database.remove_keys_of_slots([slot]))
         else:

@@ -92,7 +92,8 @@ class Channel:
             pipeline_id, count = self._pending_pipelines[0]
             if len(self._current_pipeline_replies) == count:
                 self._pending_pipelines.popleft()
-                replies, self._current_pipeline_replies = self._current_pipeline_replies, []
+                replies = self._current_pipeline_replies
+                self._current_pipeline_replies = []
                 yield PipelineReplies(pipeline_id, replies)
 
     def _next_reply(self) -> Reply | EllipsisType:

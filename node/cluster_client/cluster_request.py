@@ -186,7 +186,8 @@ def distribute_replies(requests: Sequence[ClusterRequest], replies: list[Reply])
     for exchange in reversed(requests):
         assert isinstance(exchange.next_step, Send)
         count = len(exchange.next_step.commands)
-        replies, own_replies = replies[:-count], replies[-count:]
+        own_replies = replies[-count:]
+        replies = replies[:-count]
         exchange.on_replies(own_replies, is_last=exchange.slot in completed_slots)
         if isinstance(exchange.next_step, Done):
             completed_slots.add(exchange.slot)

@@ -37,18 +37,21 @@ class RawReader:
             raise hiredis.ProtocolError("the server sent data that is not RESP") from None
         raw = bytes(self._data[: self._scanned_bytes])
         del self._data[: self._scanned_bytes]
-        self._scanned_bytes, self._remaining_elements = 0, 1
+        self._scanned_bytes = 0
+        self._remaining_elements = 1
         if raw.startswith(b"-"):
             return hiredis.ReplyError(raw[1:-2].decode(*_ERROR_TEXT_CODEC))
         return hiredis.PushNotification([raw]) if raw.startswith(b">") else raw
 
     def _skip_element(self) -> bool:
         """Skip one element or aggregate header. Return False if it is incomplete."""
-        data, start = self._data, self._scanned_bytes
+        data = self._data
+        start = self._scanned_bytes
         line_end = data.find(b"\r\n", start)
         if line_end < 0:
             return False
-        kind, end = chr(data[start]), line_end + 2
+        kind = chr(data[start])
+        end = line_end + 2
         if kind in "$=!":
             size = int(data[start + 1 : line_end])
             end += size + 2 if size >= 0 else 0

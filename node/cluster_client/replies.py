@@ -77,7 +77,8 @@ class ReplyReader:
 
     def _read(self, depth: int) -> TypedReply:
         line = self._read_line()
-        kind, rest = line[:1], line[1:]
+        kind = line[:1]
+        rest = line[1:]
         if kind in _SINGLE_LINE_TYPES:
             return TypedReply(kind, rest)
         try:
@@ -116,12 +117,15 @@ class ReplyReader:
         return data[:-2]
 
     def _read_exactly(self, size: int) -> bytes:
-        start, self._position = self._position, self._position + size
+        start = self._position
+        self._position = self._position + size
         if self._position > len(self._data):
             parts = [self._data[start:]]
             missing = self._position - len(self._data)
             while missing > 0:
                 parts.append(self._receive_bytes_callback())
                 missing -= len(parts[-1])
-            self._data, start, self._position = b"".join(parts), 0, size
+            self._data = b"".join(parts)
+            start = 0
+            self._position = size
         return self._data[start : self._position]

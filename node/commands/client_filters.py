@@ -87,7 +87,8 @@ def select_clients(
     skip_me = is_killing
     position = 0
     while position < len(args):
-        name, values = args[position].upper(), args[position + 1 :]
+        name = args[position].upper()
+        values = args[position + 1 :]
         if not values:
             raise SYNTAX_ERROR
         position += 2

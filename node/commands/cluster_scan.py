@@ -29,7 +29,8 @@ _CURSOR_PATTERN: Final = re.compile(rb"([^{}]{1,64})-\{[^}]*\}-([0-9]{1,19})", r
 
 def _extract_slot_option(args: list[bytes]) -> tuple[list[bytes], int | None]:
     """Return the arguments without the SLOT option, and the slot (or None)."""
-    rest, slot = args[:2], None
+    rest = args[:2]
+    slot = None
     for position in range(2, len(args), 2):
         if args[position].upper() != b"SLOT":
             rest += args[position : position + 2]
@@ -59,7 +60,8 @@ def _extract_slot_option(args: list[bytes]) -> tuple[list[bytes], int | None]:
 def clusterscan(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Returns some keys of the cluster, and the cursor for the next call."""
     scan_args, only_slot = _extract_slot_option(args)
-    matched, slot = _CURSOR_PATTERN.fullmatch(args[1]), key_slot(args[1])
+    matched = _CURSOR_PATTERN.fullmatch(args[1])
+    slot = key_slot(args[1])
     if matched is None or only_slot not in (None, slot):
         # Invalid options take precedence over an invalid cursor. Scan an empty range of slots to
         # validate them.
@@ -75,7 +77,8 @@ def clusterscan(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
         session, scan_args, position << _CURSOR_SLOT_BITS | slot, end
     )
     if next_cursor:
-        position, slot = next_cursor >> _CURSOR_SLOT_BITS, next_cursor & (SLOT_COUNT - 1)
+        position = next_cursor >> _CURSOR_SLOT_BITS
+        slot = next_cursor & (SLOT_COUNT - 1)
         return _scan_reply(_format_cursor(slot, position, fingerprint), encoded_keys)
     return _scan_reply(
         b"0" if only_slot is not None or end == SLOT_COUNT else _format_cursor(end), encoded_keys

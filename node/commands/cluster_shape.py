@@ -62,7 +62,8 @@ def cluster_retire(session: Session, args: list[bytes], cluster: Cluster) -> byt
 @since("0.1.0")
 def cluster_restore(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Begins or ends the restore that a new cluster is waiting for. (Experimental.)"""
-    planning, phase = _require_planner(cluster), args[2].upper()
+    planning = _require_planner(cluster)
+    phase = args[2].upper()
     if phase == b"BEGIN":
         planning.begin_restore(session)
     elif phase == b"END":

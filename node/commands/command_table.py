@@ -45,7 +45,9 @@ def _describe_all(
     gate: Gate, encoder: Resp2, header: bytes, describe: Callable[[Resp2, CommandSpec], bytes]
 ) -> Iterator[bytes]:
     """Yield the steps of a reply about all commands for `SlowReplies`. `describe` is cached."""
-    replies, key, parts = gate.command_table_replies, (encoder, describe), [header]
+    replies = gate.command_table_replies
+    key = (encoder, describe)
+    parts = [header]
     for each in gate.commands_by_name.values():
         # Another client's request may have finished the reply in the meantime.
         if key in replies:

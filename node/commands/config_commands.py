@@ -93,5 +93,6 @@ def config_resetstat(
     """Resets the statistics of INFO."""
     traffic.reset()
     loop.reset_thread_io_counts()
-    loop.pipeline_count = loop.pipelined_requests = 0
+    loop.pipeline_count = 0
+    loop.pipelined_requests = 0
     return OK

@@ -148,7 +148,8 @@ def hello(session: Session, args: list[bytes], accounts: Accounts) -> bytes:
             session.start_feature(ClusterAwareClient())
             session.start_feature(ScriptErrorMarkingFeature())
     session.use_protocol(version)
-    config, is_replica = session.context.config, session.context.keyspace.is_replica
+    config = session.context.config
+    is_replica = session.context.keyspace.is_replica
     fields = {
         b"server": bulk(b"redis"),
         b"version": bulk(config.reported_redis_version.encode()),

@@ -314,7 +314,8 @@ def _debug_replicate(session: Session, args: list[bytes]) -> bytes:
 @_register_subcommand("REPLYBUFFER PEAK-RESET-TIME NEVER|RESET|milliseconds | RESIZING 0|1", 4, 4)
 def _debug_replybuffer(session: Session, args: list[bytes]) -> bytes:
     """Accepted without effect: reply buffers have no fixed size."""
-    option, value = args[2].upper(), args[3].upper()
+    option = args[2].upper()
+    value = args[3].upper()
     if option == b"RESIZING":
         return OK
     if option == b"PEAK-RESET-TIME":
@@ -393,7 +394,8 @@ def _debug_reload(session: Session, args: list[bytes], persistence: Persistence)
     if not options <= _RELOAD_OPTIONS:
         raise CommandError(b"ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")
     session.db.effects.propagate_instead(session.db.index)
-    flush, save_before = b"NOFLUSH" not in options, b"NOSAVE" not in options
+    flush = b"NOFLUSH" not in options
+    save_before = b"NOSAVE" not in options
     if not persistence.files.reload_snapshot(flush, save_before, b"MERGE" in options):
         raise CommandError(b"ERR Error trying to load the RDB dump, check server logs.")
     session.context.log.warning("DB reloaded by DEBUG RELOAD")

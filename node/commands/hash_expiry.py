@@ -138,8 +138,11 @@ def _is_already_expired(call: Call, expire_at_ms: int) -> bool:
 def _set_fields_expiry(call: Call, unit_ms: int, is_relative: bool) -> None:
     fields = hash_at(call, 1)
     expire_at_ms = parse_expire_time(call, 2, unit_ms, is_relative)
-    condition = first = end = 0
-    has_conflict = is_due_sooner = False
+    condition = 0
+    first = 0
+    end = 0
+    has_conflict = False
+    is_due_sooner = False
     index = 3
     # The condition may also follow the fields, and may be repeated.
     while index < call.arg_count:
@@ -336,7 +339,8 @@ def hgetex(call: Call) -> None:
     fields = hash_at(call, 1)
     expire_at_ms = NO_TTL
     persists = False
-    first = end = 0
+    first = 0
+    end = 0
     index = 2
     while index < call.arg_count:
         if call.is_option(index, b"FIELDS"):

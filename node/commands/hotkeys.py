@@ -111,7 +111,9 @@ def hotkeys_start(
         else:
             raise CommandError(b"ERR SLOTS parameter already specified")
         index += 2
-    count, duration_s, ratio = numbers[b"COUNT"], numbers.get(b"DURATION"), numbers[b"SAMPLE"]
+    count = numbers[b"COUNT"]
+    duration_s = numbers.get(b"DURATION")
+    ratio = numbers[b"SAMPLE"]
     tracking.start(HotKeysOptions(frozenset(metrics), count, duration_s, ratio, slots))
     return OK
 
@@ -149,7 +151,8 @@ def hotkeys_get(
     measurement = tracking.measurement
     if measurement is None:
         return session.encoder.null
-    options, cpu_before = measurement.options, measurement.cpu_at_start
+    options = measurement.options
+    cpu_before = measurement.cpu_at_start
     ended_ms, cpu = measurement.wall_and_cpu_times_at_end or tracking.wall_and_cpu_times()
     slots = options.slots or _own_shard_slots(parts.get(Cluster))
     costs = {"all-commands-all-slots": measurement.total_cost}

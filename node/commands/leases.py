@@ -32,12 +32,15 @@ def lease_get(
     The last element is 1 if the key is so hot that clients should cache it locally. With BLOCK,
     waits while the key is missing and another client is loading it.
     """
-    key, db_and_key = args[2], (session.db.index, args[2])
+    key = args[2]
+    db_and_key = (session.db.index, args[2])
     is_hot = leases.count_read_and_check_hot(db_and_key)
 
     def reply() -> bytes:
-        db, null = session.db, session.encoder.null
-        value, lease = db.get_string(key), leases.find(db_and_key)
+        db = session.db
+        null = session.encoder.null
+        value = db.get_string(key)
+        lease = leases.find(db_and_key)
         expire_at_ms = db.expiry(key)
         ttl_ms = -1 if expire_at_ms is None else max(0, expire_at_ms - session.context.clock.now_ms)
         return array(
@@ -80,7 +83,8 @@ def lease_take(session: Session, args: list[bytes], leases: Leases) -> bytes:
     """Acquires the lease on a missing key, or on a key whose value has the given prefix."""
     if len(args) > 6:
         raise SYNTAX_ERROR
-    db, key = session.db, args[2]
+    db = session.db
+    key = args[2]
     lease_ttl_ms = _parse_lease_ttl_ms(session, args[4])
     value = db.string_for_write(key)
     is_unchanged = value is None if len(args) == 5 else bool(value and value.startswith(args[5]))
@@ -105,7 +109,9 @@ def lease_keep(session: Session, args: list[bytes], leases: Leases) -> bytes:
 @since(_SINCE_VERSION)
 def lease_fill(session: Session, args: list[bytes], leases: Leases) -> bytes:
     """Stores a value with a time to live; returns 0 if the lease is no longer held."""
-    db, key, value = session.db, args[2], args[4]
+    db = session.db
+    key = args[2]
+    value = args[4]
     expire_at_ms = parse_expiry_ms(args[5], b"PX", session.context.clock.now_ms, b"lease|fill")
     if not leases.release((db.index, key), args[3]):
         return ZERO

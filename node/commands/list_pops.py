@@ -195,7 +195,8 @@ def _record_move_changes(
 @in_core
 def lmove(call: Call) -> None:
     """Moves an element from one end of a list to one end of another, and returns it."""
-    from_left, to_left = _parse_is_left(call, 3), _parse_is_left(call, 4)
+    from_left = _parse_is_left(call, 3)
+    to_left = _parse_is_left(call, 4)
     if not _move_one_element(call, from_left, to_left):
         call.reply_null()
 
@@ -214,7 +215,8 @@ def _run_lmovem(call: Call, options_index: int) -> bool:
 
     Return False if the source has too few elements.
     """
-    from_left, to_left = _parse_is_left(call, 3), _parse_is_left(call, 4)
+    from_left = _parse_is_left(call, 3)
+    to_left = _parse_is_left(call, 4)
     count = 1
     is_exact = False
     keeps_order = False

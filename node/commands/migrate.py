@@ -62,7 +62,8 @@ def _keys_option_positions(args: Sequence[bytes]) -> Sequence[int]:
 @since("2.6.0", "O(N) in the size of the values", tips="nondeterministic_output")
 def migrate(session: Session, args: list[bytes], transfers: KeyTransfers) -> bytes:
     """Moves keys to another server atomically."""
-    is_copy = replaces = False
+    is_copy = False
+    replaces = False
     login: tuple[bytes, ...] = ()
     keys = args[_KEY_ARG_INDEX : _KEY_ARG_INDEX + 1]
     index = _FIRST_OPTION_INDEX
@@ -85,7 +86,8 @@ def migrate(session: Session, args: list[bytes], transfers: KeyTransfers) -> byt
             break
         else:
             raise SYNTAX_ERROR
-    timeout_ms, database = parse_integer(args[5]), parse_integer(args[4])
+    timeout_ms = parse_integer(args[5])
+    database = parse_integer(args[4])
     if timeout_ms is None or database is None:
         raise NOT_AN_INTEGER
     db = session.db

@@ -167,7 +167,8 @@ def sunsubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
 def publish(call: Call) -> None:
     """Sends a message to the subscribers of a channel."""
     shared: Subscriptions = call.client.all_subscriptions
-    channel, text = slice_to_bytes(call.arg(1)), slice_to_bytes(call.arg(2))
+    channel = slice_to_bytes(call.arg(1))
+    text = slice_to_bytes(call.arg(2))
     call.reply_integer(publish_message(shared, channel, text))
     if shared.forward_to_cluster is not None:
         shared.forward_to_cluster(channel, text)

@@ -92,9 +92,11 @@ def apply_sliding_window(state: bytes, request: RateLimitRequest) -> RateLimitDe
     number, elapsed = divmod(request.now_us, request.period_us)
     window, current, previous = map(int, (state or b"0 0 0").split())
     if window == number - 1:
-        current, previous = 0, current
+        previous = current
+        current = 0
     elif window != number:
-        current = previous = 0
+        current = 0
+        previous = 0
     used = previous * (1 - elapsed / request.period_us) + current
     reset = request.period_us * 2 - elapsed
     if used + request.cost > request.count_per_period:
@@ -138,8 +140,10 @@ def _apply_rate_limit(
         raise _LIMIT_NOT_POSITIVE_ERROR
     if cost > (burst if kind == b"SMOOTH" else count):
         raise _COST_EXCEEDS_CAPACITY
-    db, now = session.db, session.context.clock.unix_time_us()
-    state, expire_at_ms = db.string_for_write(key), db.expiry(key)
+    db = session.db
+    now = session.context.clock.unix_time_us()
+    state = db.string_for_write(key)
+    expire_at_ms = db.expiry(key)
     ttl_us = 0 if expire_at_ms is None else max(0, expire_at_ms * 1000 - now)
     request = RateLimitRequest(now, count, period, burst, cost, ttl_us)
     try:
@@ -173,8 +177,12 @@ def throttle(session: Session, args: list[bytes]) -> bytes:
     Returns 1 if it is allowed or 0 if not, the remaining capacity, the microseconds until this
     request would be allowed, and the microseconds until the limit has fully reset.
     """
-    key, count, period = args[1], _parse_positive(args[2]), 1000 * _parse_positive(args[3])
-    burst, cost, kind = count, 1, b"SMOOTH"
+    key = args[1]
+    count = _parse_positive(args[2])
+    period = 1000 * _parse_positive(args[3])
+    burst = count
+    cost = 1
+    kind = b"SMOOTH"
     remaining_args = iter(args[4:])
     for each in remaining_args:
         option = each.upper()
@@ -215,7 +223,8 @@ def cl_throttle(session: Session, args: list[bytes]) -> bytes:
         raise NOT_AN_INTEGER
     if max_burst < 0:
         raise _LIMIT_NOT_POSITIVE_ERROR
-    count, period = _parse_positive(args[3]), _MICROSECONDS_PER_SECOND * _parse_positive(args[4])
+    count = _parse_positive(args[3])
+    period = _MICROSECONDS_PER_SECOND * _parse_positive(args[4])
     cost = _parse_positive(args[5]) if len(args) == 6 else 1
     decision = _apply_rate_limit(session, args[1], b"SMOOTH", count, period, max_burst + 1, cost)
     wait_s = (

@@ -108,7 +108,8 @@ def _replconf_history(session: Session, value: bytes, parts: NodeParts) -> bytes
 def _start_sync(
     session: Session, replication_id: bytes, offset: int, parts: NodeParts, *, is_legacy_sync: bool
 ) -> bytes:
-    replication, cluster = parts[Replication], parts.get(Cluster)
+    replication = parts[Replication]
+    cluster = parts.get(Cluster)
     if session.kind is ClientKind.REPLICA:
         return NO_REPLY
     _check_can_serve_sync(replication, cluster)
@@ -269,7 +270,8 @@ def wait_aof(
     session: Session, args: list[bytes], persistence: Persistence, replication: Replication
 ) -> bytes:
     """Waits until this client's writes are on disk, locally or on a number of replicas."""
-    local_count, replica_count = parse_integer(args[1]), parse_integer(args[2])
+    local_count = parse_integer(args[1])
+    replica_count = parse_integer(args[2])
     if local_count is None or replica_count is None:
         raise NOT_AN_INTEGER
     if not 0 <= local_count <= 1:
@@ -302,7 +304,8 @@ def failover(session: Session, args: list[bytes], replication: Replication) -> b
         replication.failover.abort("Failover manually aborted")
         return OK
     target: tuple[str, int] | None = None
-    is_forced, timeout_ms = False, 0
+    is_forced = False
+    timeout_ms = 0
     for option, option_args in parse_options(args, 1, TO=2, TIMEOUT=1, FORCE=0):
         if option == "TO" and target is None:
             target = (option_args[0].decode("latin-1"), parse_int_or_raise(option_args[1]))

@@ -28,10 +28,12 @@ _ALL_NODES_TIPS = "request_policy:all_nodes response_policy:all_succeeded"
 
 
 def _make_eval_handler(parts: NodeParts, *, takes_digests: bool, is_read_only: bool) -> EvalCommand:
-    gate, memory = parts[Gate], parts[Eviction]
+    gate = parts[Gate]
+    memory = parts[Eviction]
 
     def check(session: Session, script: Script) -> None:
-        replication_rules, declaration = gate.replication_rules, script.declared_flags
+        replication_rules = gate.replication_rules
+        declaration = script.declared_flags
         check_script_can_start(
             session,
             declaration,
@@ -41,7 +43,8 @@ def _make_eval_handler(parts: NodeParts, *, takes_digests: bool, is_read_only: b
         )
 
     evaluation = parts[ScriptCache].make_eval_handler(takes_digests=takes_digests)
-    evaluation.check_can_start, evaluation.is_read_only = check, is_read_only
+    evaluation.check_can_start = check
+    evaluation.is_read_only = is_read_only
     return evaluation
 
 

@@ -72,7 +72,11 @@ def _run_sort(call: Call, may_store: bool) -> None:
     is_alphabetic: bool = False
     # BY with a pattern without an asterisk disables sorting.
     is_unsorted: bool = False
-    offset, limit, by, destination, index = 0, -1, 0, 0, 2
+    offset = 0
+    limit = -1
+    by = 0
+    destination = 0
+    index = 2
     while index < call.arg_count:
         remaining = call.arg_count - index - 1
         arg_count = 1
@@ -81,15 +85,19 @@ def _run_sort(call: Call, may_store: bool) -> None:
         elif call.is_option(index, b"ALPHA"):
             is_alphabetic = True
         elif call.is_option(index, b"LIMIT") and remaining > 1:
-            offset, limit, arg_count = call.int_arg(index + 1), call.int_arg(index + 2), 3
+            offset = call.int_arg(index + 1)
+            limit = call.int_arg(index + 2)
+            arg_count = 3
         elif call.is_option(index, b"GET") and remaining:
             call.remember_arg(index + 1)
             arg_count = 2
         elif call.is_option(index, b"BY") and remaining:
-            by, arg_count = index + 1, 2
+            by = index + 1
+            arg_count = 2
             is_unsorted = is_unsorted or not has_asterisk(call.arg(by))
         elif may_store and call.is_option(index, b"STORE") and remaining:
-            destination, arg_count = index + 1, 2
+            destination = index + 1
+            arg_count = 2
         else:
             raise SYNTAX_ERROR
         index += arg_count
@@ -99,7 +107,9 @@ def _run_sort(call: Call, may_store: bool) -> None:
     stop = rows.element_count if limit < 0 or limit > rows.element_count - start else start + limit
     if is_unsorted and rows.is_set and (destination or call.is_in_script()):
         # Sets have no order, but the result must be the same on all nodes.
-        is_unsorted, is_alphabetic, by = False, True, 0
+        is_unsorted = False
+        is_alphabetic = True
+        by = 0
     if not is_unsorted:
         rows.load_range(0, rows.element_count)
         _sort_rows(call, rows, by, is_alphabetic, is_descending, destination > 0)

@@ -315,7 +315,8 @@ def xnack(call: Call) -> None:
             if given_deliveries < 0:
                 raise CommandError(b"ERR Invalid RETRYCOUNT value, must be >= 0")
         elif has_more and call.is_option(index, b"IDS"):
-            first, id_count = index + 2, call.non_negative_int_arg(index + 1)
+            first = index + 2
+            id_count = call.non_negative_int_arg(index + 1)
             if not 0 < id_count <= _XNACK_IDS_MAX:
                 raise CommandError(b"ERR numids must be a positive integer")
             if id_count > call.arg_count - first:

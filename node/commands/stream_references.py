@@ -130,7 +130,8 @@ def xdelex(session: Session, args: list[bytes]) -> bytes:
 def xackdel(session: Session, args: list[bytes]) -> bytes:
     """Acknowledges entries, and deletes them if possible; returns a code for each."""
     policy, id_args = _parse_policy_and_ids(args, 3)
-    key, name = args[1], args[2]
+    key = args[1]
+    name = args[2]
     found = find_stream_and_group(session.db, key, name)
     if found is None:
         return array([b":-1\r\n"] * len(id_args))

@@ -57,7 +57,8 @@ class SavePointsKind(ValueKind[tuple[SavePoint, ...]]):
         if list(args) == [""]:
             return ()
         numbers = [parse_lenient_integer(arg) for arg in args]
-        seconds, changes = numbers[0::2], numbers[1::2]
+        seconds = numbers[0::2]
+        changes = numbers[1::2]
         points: list[SavePoint] = []
         for second, change in zip(seconds, changes, strict=False):
             if second is None or second < 1 or change is None or change < 0:
@@ -141,7 +142,8 @@ class OutputBufferLimitsKind(ValueKind[OutputBufferLimits]):
                 raise InvalidConfigValueError(
                     "Invalid client class specified in buffer limit configuration."
                 )
-            hard, soft = parse_memory_size(args[index + 1]), parse_memory_size(args[index + 2])
+            hard = parse_memory_size(args[index + 1])
+            soft = parse_memory_size(args[index + 2])
             seconds = parse_lenient_integer(args[index + 3])
             if hard is None or soft is None or seconds is None or seconds < 0:
                 raise InvalidConfigValueError(
@@ -167,7 +169,8 @@ class OutputBufferLimitsKind(ValueKind[OutputBufferLimits]):
         lines: list[RewriteLine] = []
         for name in ("normal", "replica", "pubsub"):
             limit = value.for_client_class(name)
-            hard, soft = format_memory_size(limit.hard_bytes), format_memory_size(limit.soft_bytes)
+            hard = format_memory_size(limit.hard_bytes)
+            soft = format_memory_size(limit.soft_bytes)
             lines.append(
                 RewriteLine(
                     f"{name} {hard} {soft} {limit.soft_seconds}",
@@ -224,7 +227,8 @@ class SeedsKind(ValueKind[tuple[Seed, ...]]):
             found = _SEED_PATTERN.fullmatch(arg)
             if found is None:
                 raise InvalidConfigValueError(f"'{arg}' is not {self.allowed_values_hint}")
-            port, bus_port = found["port"], found["bus_port"]
+            port = found["port"]
+            bus_port = found["bus_port"]
             number = int(bus_port) if bus_port else int(port) + 10_000 if port else 0
             if port and not 0 < number <= PORT_MAX:
                 raise InvalidConfigValueError(

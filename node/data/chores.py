@@ -136,7 +136,9 @@ class Chores:
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
         for chore in self:
-            chore.step_count = chore.spent_ns = chore.longest_step_ns = 0
+            chore.step_count = 0
+            chore.spent_ns = 0
+            chore.longest_step_ns = 0
 
     # --- turns -----------------------------------------------------------------------------------
 
@@ -153,7 +155,8 @@ class Chores:
 
     def run_due(self) -> None:
         """Run only the steps that are due. Call this when clients are waiting."""
-        started_ns = now_ns = self.timer()
+        started_ns = self.timer()
+        now_ns = started_ns
         turn_ns = min(max(_TURN_BASE_NS, started_ns - self._last_chore_turn_ended_ns), _TURN_MAX_NS)
         done: list[Chore] = []
         while now_ns - started_ns < turn_ns:

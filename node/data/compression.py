@@ -102,13 +102,18 @@ class Compression:
         timer: Callable[[], int],
         warn: Callable[[str], None],
     ) -> None:
-        self._own_keyspace = self._keyspace = keyspace
-        self._defrag, self._timer, self._warn = defrag, timer, warn
+        self._own_keyspace = keyspace
+        self._keyspace = keyspace
+        self._defrag = defrag
+        self._timer = timer
+        self._warn = warn
         self.codec: Final = Codec(timer)
         self._run_in_thread: ThreadJobRunner = _run_synchronously
         #: Called when `is_behind`, `used_bytes` or the size of the data may have changed.
         self.on_progress: Callable[[], None] = do_nothing
-        self.training_count = self.training_ns = self.round_count = 0
+        self.training_count = 0
+        self.training_ns = 0
+        self.round_count = 0
         self._maxmemory_bytes = 0
         #: `maxmemory`, or 0 while compression is disabled.
         self._maxmemory_if_enabled = 0
@@ -128,7 +133,8 @@ class Compression:
         #: Whether writes would be rejected without the work in progress.
         self._would_reject_writes = False
         #: Whether keys were evicted since there was last plenty of room, and their latest count.
-        self._has_evicted_recently, self._evicted_count = False, 0
+        self._has_evicted_recently = False
+        self._evicted_count = 0
         #: The part of the codec's `candidate_input_bytes` that is known not to be raw.
         self._settled_input_bytes = 0
         #: The codec's `candidate_input_bytes` after the last training.
@@ -136,7 +142,8 @@ class Compression:
         #: The number of times that `maxmemory` must be written before the next training.
         self._retrain_maxmemory_multiple = 0.0
         #: The lowest memory usage and the highest compression ratio since the last training.
-        self._lowest_data_bytes, self._best_ratio = 0, 1.0
+        self._lowest_data_bytes = 0
+        self._best_ratio = 1.0
         self._has_ratio_worsened = False
         #: The latest compression ratio that was measured while no work was pending.
         self._last_idle_compression_ratio: float | None = None
@@ -164,7 +171,8 @@ class Compression:
             self._lowest_data_bytes = self._data_bytes
         if limit_bytes != self._maxmemory_if_enabled and self._dictionary_content is None:
             self._retrain_maxmemory_multiple = 0
-        self._maxmemory_bytes, self._maxmemory_if_enabled = maxmemory_bytes, limit_bytes
+        self._maxmemory_bytes = maxmemory_bytes
+        self._maxmemory_if_enabled = limit_bytes
         if not limit_bytes:
             self._cancel_training_and_round()
         self.check()
@@ -194,18 +202,20 @@ class Compression:
         """Stop using the dictionary and the samples, which contain parts of the values."""
         self._cancel_training_and_round()
         self._adopt_dictionary(None)
-        self._retrain_maxmemory_multiple = self._lowest_data_bytes = (
-            self.codec.uncompressed_written_bytes
-        ) = 0
+        self._retrain_maxmemory_multiple = 0
+        self._lowest_data_bytes = 0
+        self.codec.uncompressed_written_bytes = 0
         self._last_idle_compression_ratio = None
         self._update_thresholds()
         self.on_progress()
 
     def _cancel_training_and_round(self) -> None:
-        self._training_generator = self._round_generator = None
+        self._training_generator = None
+        self._round_generator = None
         self._would_reject_writes = False
         if not self.is_training:
-            self._training_job, self._sample_bytes = None, 0
+            self._training_job = None
+            self._sample_bytes = 0
 
     @property
     def used_bytes(self) -> int:
@@ -222,9 +232,14 @@ class Compression:
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
         codec = self.codec
-        self.training_count = self.training_ns = self.round_count = 0
-        codec.compressions = codec.decompressions = codec.hot_decompressions = 0
-        codec.compressing_ns = codec.decompressing_ns = 0
+        self.training_count = 0
+        self.training_ns = 0
+        self.round_count = 0
+        codec.compressions = 0
+        codec.decompressions = 0
+        codec.hot_decompressions = 0
+        codec.compressing_ns = 0
+        codec.decompressing_ns = 0
 
     def check(self) -> None:
         """Watch for changes in the data, and free a dictionary that is no longer needed."""
@@ -232,7 +247,8 @@ class Compression:
             return
         _, value_count, saved_bytes = self.codec.usage_stats()
         if self._training_generator is None and not self.is_training:
-            self._training_job, self._sample_bytes = None, 0
+            self._training_job = None
+            self._sample_bytes = 0
         if self._dictionary_content is not None and not value_count:
             is_empty = not any(each.key_count() for each in self._databases())
             if is_empty or not self._maxmemory_if_enabled:
@@ -392,7 +408,8 @@ class Compression:
 
     def _update_thresholds(self) -> None:
         """Set the thresholds that the core and the packer check."""
-        codec, limit_bytes = self.codec, self._maxmemory_if_enabled
+        codec = self.codec
+        limit_bytes = self._maxmemory_if_enabled
         self._update_has_evicted()
         unpacked_count = (
             self._maxmemory_bytes // _UNPACKED_BYTES_MAX_DIVISOR // COMPRESSIBLE_MAX_BYTES
@@ -507,7 +524,8 @@ class Compression:
         self.codec.uncompressed_written_bytes = 0
         self._settled_input_bytes = self.codec.candidate_input_bytes
         self.round_count += 1
-        freed_bytes, useful_bytes = 0, self._maxmemory_if_enabled // _ROUND_SAVINGS_MIN_DIVISOR
+        freed_bytes = 0
+        useful_bytes = self._maxmemory_if_enabled // _ROUND_SAVINGS_MIN_DIVISOR
         for database in self._databases():
             position = 0
             while True:
@@ -546,14 +564,16 @@ class Compression:
         tests = samples[::_HOLDOUT_SAMPLE_STRIDE]
         del samples[::_HOLDOUT_SAMPLE_STRIDE]
         # A key can be drawn twice, and a dictionary that contains a test value only seems better.
-        counts, tested = Counter(samples), set(tests)
+        counts = Counter(samples)
+        tested = set(tests)
         samples = [
             each
             for each in samples
             if each not in tested or counts[each] > _COMMON_VALUE_COUNT_THRESHOLD
         ]
         del counts
-        job = self._training_job = TrainingJob(samples, self._timer)
+        job = TrainingJob(samples, self._timer)
+        self._training_job = job
         del samples
         self._start_training_job(job)
         yield  # The training isn't resumed until the job is done.
@@ -576,7 +596,8 @@ class Compression:
     def _collect_samples(self) -> Generator[None, None, tuple[list[bytes], float]]:
         """Return random values, and the memory that the tested share of them stands for."""
         samples: list[bytes] = []
-        self._sample_bytes = attempts = 0
+        self._sample_bytes = 0
+        attempts = 0
         target_bytes = max(_SAMPLE_MIN_BYTES, self._maxmemory_if_enabled // _SAMPLE_BYTES_DIVISOR)
         target_bytes = min(target_bytes, _SAMPLE_MAX_BYTES)
         while self._sample_bytes < target_bytes and len(samples) < _SAMPLES_MAX:
@@ -633,10 +654,8 @@ class Compression:
             _MEMORY_SAVING_FRACTION_MIN, 2 * DICTIONARY_MEMORY_BYTES / self._maxmemory_if_enabled
         )
         if is_better and is_worthwhile and self._adopt_dictionary(content):
-            self._retrain_maxmemory_multiple, self._is_round_useful = (
-                0,
-                is_first or self._has_grown_enough_to_retrain,
-            )
+            self._is_round_useful = is_first or self._has_grown_enough_to_retrain
+            self._retrain_maxmemory_multiple = 0
         self._retrain_maxmemory_multiple = min(
             max(_RETRAIN_MAXMEMORY_MULTIPLE_MIN, 2 * self._retrain_maxmemory_multiple),
             _RETRAIN_MAXMEMORY_MULTIPLE_MAX,
@@ -649,7 +668,9 @@ class Compression:
     def _adopt_dictionary(self, content: bytes | None) -> bool:
         if not self.codec.set_dictionary(content):
             return False
-        self._dictionary_content, self._round_generator = content, None
+        self._dictionary_content = content
+        self._round_generator = None
         self._has_new_dictionary = content is not None
-        self._best_ratio, self._has_ratio_worsened = 1.0, False
+        self._best_ratio = 1.0
+        self._has_ratio_worsened = False
         return True

@@ -39,7 +39,8 @@ class Defrag:
     def __init__(self, keyspace: Keyspace, chores: Chores, timer: Callable[[], int]) -> None:
         self._keyspace = keyspace
         self._loading_keyspace: Keyspace | None = None
-        self._clock, self._timer = keyspace.clock, timer
+        self._clock = keyspace.clock
+        self._timer = timer
         self._round_generator: Iterator[None] | None = None
         #: `PageStats.marked_page_count` at the start of the last pass over the keys, and the time
         #: that pass ended.
@@ -77,7 +78,8 @@ class Defrag:
         A small limit counts bytes rather than pages, because it has too few pages to share among
         all size classes. Its writers still wait for defragmentation if the pages are all its own.
         """
-        use, budget = page_stats(), self._keyspace.budget
+        use = page_stats()
+        budget = self._keyspace.budget
         allowed = max(
             3 * _MIN_RECLAIM_BYTES, (limit_bytes or use.used_page_bytes) // _URGENT_DEFRAG_DIVISOR
         )
@@ -99,7 +101,8 @@ class Defrag:
         self._unused_bytes_after_catch_up = page_stats().unused_bytes
 
     def _reclaim_until(self, deadline_ns: int) -> None:
-        budget, timer = self._keyspace.budget, self._timer
+        budget = self._keyspace.budget
+        timer = self._timer
         while page_stats().empty_page_bytes > _EMPTY_PAGES_KEPT_BYTES:
             release_empty_page()
             if not budget.is_fragmented or timer() >= deadline_ns:

@@ -15,7 +15,8 @@ class TrainingJob:
     """
 
     def __init__(self, samples: list[bytes], timer: Callable[[], int]) -> None:
-        self._samples, self._timer = samples, timer
+        self._samples = samples
+        self._timer = timer
         self.spent_ns = 0
         self.dictionary_content: bytes | None = None
         self.is_done = False
@@ -27,7 +28,8 @@ class TrainingJob:
             self.dictionary_content = train(self._samples) or self.dictionary_content
             self.spent_ns = self._timer() - started_ns
         finally:
-            self._samples, self.is_done = [], True
+            self._samples = []
+            self.is_done = True
 
 
 @frozen

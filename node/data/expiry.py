@@ -55,9 +55,11 @@ class _ExpiryCursor:
         #: The monotonic time before which no sample is taken.
         self.next_sample_ms = 0
         #: The number of keys and batches remaining in this tick's sample.
-        self.keys_left_in_sample = self.batches_left_in_sample = 0
+        self.keys_left_in_sample = 0
+        self.batches_left_in_sample = 0
         #: Exponentially decaying counts, so that older batches have less weight.
-        self.decayed_checked_count = self.decayed_expired_count = 0.0
+        self.decayed_checked_count = 0.0
+        self.decayed_expired_count = 0.0
 
     @property
     def expired_fraction(self) -> float:
@@ -88,9 +90,12 @@ class ExpiryCycle:
         get_effort: Callable[[], int],
     ) -> None:
         """`get_effort` returns the `active-expire-effort` setting."""
-        self._timers, self._get_effort = timers, get_effort
+        self._timers = timers
+        self._get_effort = get_effort
         self.timer = timers.add("expiry", self._start_samples, self._next_sample_ms)
-        self._keyspace, self._garbage, self._may_run = keyspace, garbage, may_run
+        self._keyspace = keyspace
+        self._garbage = garbage
+        self._may_run = may_run
         #: The databases that still need checking, in the order they will be checked.
         self._pending_databases: dict[Database, _ExpiryCursor] = {}
         self._cursors: defaultdict[Database, _ExpiryCursor] = defaultdict(_ExpiryCursor)
@@ -111,7 +116,8 @@ class ExpiryCycle:
         return min(database.earliest_expiry_ms, self._cursors[database].unscanned_expiry_ms)
 
     def _next_sample_ms(self) -> int:
-        timers, due_ms = self._timers, NEVER_MS
+        timers = self._timers
+        due_ms = NEVER_MS
         for database in self._keyspace.existing_databases():
             if (expiry_ms := self._earliest_expiry_ms(database)) != NEVER_MS:
                 expired_ms = timers.from_unix_ms(expiry_ms + 1)
@@ -206,7 +212,8 @@ def _find_expired_replica_keys(database: Database, limit: int) -> tuple[int, lis
     Return the number of keys checked and a list of the expired keys.
     """
     replica_keys = database.replica_local_ttl_keys or {}
-    checked, expired = list(islice(replica_keys, limit)), []
+    checked = list(islice(replica_keys, limit))
+    expired = []
     for key in checked:
         del replica_keys[key]
         expire_at_ms = database.expiry(key)

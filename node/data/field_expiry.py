@@ -61,7 +61,9 @@ class FieldExpiryCycle:
     def __init__(
         self, keyspace: Keyspace, chores: Chores, timers: Timers, may_run: Callable[[], bool]
     ) -> None:
-        self._keyspace, self._timers, self._may_run = keyspace, timers, may_run
+        self._keyspace = keyspace
+        self._timers = timers
+        self._may_run = may_run
         self.timer = timers.add("field_expiry", self._wake_if_due, self._next_expiry_ms)
         self._chore = chores.add(
             "field_expiry", self._step, self._backlog, high_backlog=16, share=_CHORE_TIME_SHARE

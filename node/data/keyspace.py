@@ -55,7 +55,8 @@ class Keyspace:
         self.database_count = database_count
         self.expired_count = 0
         #: The number of keys and hash fields deleted by active expiration rather than by a command.
-        self.actively_expired_keys = self.actively_expired_fields = 0
+        self.actively_expired_keys = 0
+        self.actively_expired_fields = 0
         self._databases: dict[int, Database] = {}
         #: The bitmask of the slots that any holder hides. See `hide_slots`.
         self.hidden_slots = 0
@@ -87,7 +88,8 @@ class Keyspace:
         self._seed = rng.getrandbits(192)
         self._tracks_collection_sizes = False
         self._access_metric = TRACK_IDLE_TIME_ONLY
-        self._lfu_factor, self._lfu_decay_minutes = 10, 1
+        self._lfu_factor = 10
+        self._lfu_decay_minutes = 1
         #: The state of the adaptive eviction policy, if it's enabled.
         self.adaptive_policy: AdaptivePolicy | None = None
         self._reuse_sample: ReuseSample | None = None
@@ -97,7 +99,8 @@ class Keyspace:
         """Return database number `index`, creating it on first use."""
         database = self._databases.get(index)
         if database is None:
-            database = self._databases[index] = self.new_database(index, self.effects)
+            database = self.new_database(index, self.effects)
+            self._databases[index] = database
             _set_role(database, self.is_replica)
             database.set_hidden_slots(self._hidden_slot_flags)
         return database
@@ -124,7 +127,8 @@ class Keyspace:
         database = Database(index, self.clock, effects, self.budget, self._seed)
         database.collection_packer = self.collection_packer
         database.encoding_limits = self.encoding_limits
-        database.on_keys_expired, database.lazy_free = self._count_expired, self.lazy_free
+        database.on_keys_expired = self._count_expired
+        database.lazy_free = self.lazy_free
         database.on_field_ttl_index_growth = self._count_field_index_growth
         database.codec = self.codec
         database.database_hash_salt = index * 0x9E3779B97F4A7C15 % (1 << 44)
@@ -198,10 +202,14 @@ class Keyspace:
 
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
-        self.expired_count = self.budget.evicted_count = 0
-        self.actively_expired_keys = self.actively_expired_fields = 0
+        self.expired_count = 0
+        self.budget.evicted_count = 0
+        self.actively_expired_keys = 0
+        self.actively_expired_fields = 0
         for database in self._databases.values():
-            database.hits = database.misses = database.expired_field_count = 0
+            database.hits = 0
+            database.misses = 0
+            database.expired_field_count = 0
 
     def record_local_change(self) -> None:
         """Record a difference from the primary's data, if this node is a replica."""
@@ -226,7 +234,8 @@ class Keyspace:
         """Set which access statistic is recorded for each key."""
         self._access_metric = access_metric
         self.adaptive_policy = (self.adaptive_policy or AdaptivePolicy()) if is_adaptive else None
-        self._lfu_factor, self._lfu_decay_minutes = lfu_factor, lfu_decay_minutes
+        self._lfu_factor = lfu_factor
+        self._lfu_decay_minutes = lfu_decay_minutes
         for database in self._databases.values():
             self._configure_access_tracking(database)
 
@@ -242,7 +251,8 @@ class Keyspace:
             self._configure_access_tracking(database)
 
     def _configure_access_tracking(self, database: Database) -> None:
-        database.lfu_factor, database.lfu_decay_minutes = self._lfu_factor, self._lfu_decay_minutes
+        database.lfu_factor = self._lfu_factor
+        database.lfu_decay_minutes = self._lfu_decay_minutes
         database.reuse_sample = self._reuse_sample
         if (database.access_metric, database.adaptive_policy) != (
             self._access_metric,

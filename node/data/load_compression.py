@@ -45,8 +45,10 @@ class LoadCompressor:
     def __init__(
         self, keyspace: Keyspace, compression: Compression, defrag: Defrag, timer: Callable[[], int]
     ) -> None:
-        self._keyspace, self._timer = keyspace, timer
-        self._compression, self._defrag = compression, defrag
+        self._keyspace = keyspace
+        self._timer = timer
+        self._compression = compression
+        self._defrag = defrag
 
     def step(self) -> bool:
         """Compress for a moment, and return whether work is left. Don't call this in a command."""

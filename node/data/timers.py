@@ -46,7 +46,9 @@ class Timer:
         compute_due_ms: Callable[[], int],
         is_essential: bool,
     ) -> None:
-        self._timers, self.name, self.run = timers, name, run
+        self._timers = timers
+        self.name = name
+        self.run = run
         #: Returns when the part has work to do, or `NEVER_MS`. It has no other effect.
         self.compute_due_ms = compute_due_ms
         #: Whether the timer also runs while the data is loading, and after DEBUG PAUSE-CRON.
@@ -55,12 +57,14 @@ class Timer:
 
     def update(self) -> None:
         """Recompute the deadline. A timer that is already due stays due."""
-        timers, clock = self._timers, self._timers.clock
+        timers = self._timers
+        clock = self._timers.clock
         if abs(clock.now_ms - clock.monotonic_ms - timers.wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
             # No single offset describes all deadlines now, even if the clock jumps back.
             timers.wall_offset_ms = NEVER_MS
         if self.due_ms > clock.monotonic_ms:
-            was_next, self.due_ms = self.due_ms == timers.next_due_ms, self.compute_due_ms()
+            was_next = self.due_ms == timers.next_due_ms
+            self.due_ms = self.compute_due_ms()
             if self.due_ms < timers.next_due_ms:
                 timers.next_due_ms = self.due_ms
                 timers.on_earlier_deadline()
@@ -94,7 +98,8 @@ class Timers:
         self._checks: list[tuple[Callable[[], object], bool]] = []
         self._are_checks_requested = True
         #: Ticks are counted from here, so that the nodes on a host don't all wake up together.
-        self._origin_ms = self._all_updated_at_ms = clock.monotonic_ms
+        self._origin_ms = clock.monotonic_ms
+        self._all_updated_at_ms = clock.monotonic_ms
         #: The Unix time minus the monotonic time, with which all deadlines were computed. It is
         #: `NEVER_MS` if they were computed with different offsets, so the next run recomputes them.
         self.wall_offset_ms = clock.now_ms - clock.monotonic_ms
@@ -201,7 +206,8 @@ class Timers:
     def _run_checks(self) -> None:
         activity = self.get_activity()
         if self._are_checks_requested or activity != self._last_activity:
-            self._last_activity, self._checks_without_activity = activity, 0
+            self._last_activity = activity
+            self._checks_without_activity = 0
         self._are_checks_requested = False
         self._checks_without_activity += 1
         periods, remainder = divmod(self._checks_without_activity, _CHECKS_UNTIL_IDLE)

@@ -100,7 +100,8 @@ def _copy_stream(value: StreamValue) -> StreamValue:
     other = StreamValue(value.limits)
     for first_id, listpack in value.listpacks():
         other.add_listpack(first_id, listpack)
-    other.last_id, other.max_deleted_id = value.last_id, value.max_deleted_id
+    other.last_id = value.last_id
+    other.max_deleted_id = value.max_deleted_id
     other.entries_added = value.entries_added
     if value.producers is not None:
         other.set_idempotent_producers(value.producers.copy())

@@ -34,7 +34,8 @@ class _ShardedDict:
     def __init__(self) -> None:
         #: The parts that aren't empty. Unlike `hash`, a CRC gives the same order in every run.
         self._parts: dict[int, dict[bytes, _ExpiryEntry]] = {}
-        self.count = self.size_bytes = 0
+        self.count = 0
+        self.size_bytes = 0
 
     def __iter__(self) -> Iterator[bytes]:
         return chain.from_iterable(self._parts.values())
@@ -49,7 +50,8 @@ class _ShardedDict:
         number = crc32(key) % _SUB_DICT_COUNT
         part = self._parts.get(number)
         if part is None:
-            part = self._parts[number] = {}
+            part = {}
+            self._parts[number] = part
             self.size_bytes += part.__sizeof__()
         known = part.get(key)
         if known is None:
@@ -72,7 +74,8 @@ class _ShardedDict:
         if part.__sizeof__() > 8 * DICT_ENTRY_BYTES * len(part):
             self.size_bytes -= part.__sizeof__()
             if part:
-                part = self._parts[number] = dict(part.items())
+                part = dict(part.items())
+                self._parts[number] = part
                 self.size_bytes += part.__sizeof__()
             else:
                 del self._parts[number]

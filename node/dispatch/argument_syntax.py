@@ -265,7 +265,8 @@ class _Parser:
             draft = self._parse_named_argument(lexeme)
         if self._accept("..."):
             if draft.is_multiple:
-                inner, draft = draft, self._make_block([draft])
+                inner = draft
+                draft = self._make_block([draft])
                 inner.is_optional, draft.is_optional = False, inner.is_optional
             draft.is_multiple = True
             draft.is_multiple_token = (
@@ -299,7 +300,8 @@ class _Parser:
             draft = self._make_block([draft])
         if draft.type is not kind:
             self.fail("this is not a valid choice")
-        draft.name, draft.has_explicit_name = name, True
+        draft.name = name
+        draft.has_explicit_name = True
         return draft
 
     # --- building --------------------------------------------------------------------------------

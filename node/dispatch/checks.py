@@ -35,7 +35,8 @@ SERVES_AFTER_ASKING: Final = 8
 #: The compiled core answers the requests that aren't served with `Gate.redirect_reply`.
 REDIRECTS_OTHERS: Final = 16
 #: The extremes of `Gate.accepts_writes_until_ms`.
-WRITES_NEVER_MS, WRITES_ALWAYS_MS = -(1 << 62), 1 << 62
+WRITES_NEVER_MS = -(1 << 62)
+WRITES_ALWAYS_MS = 1 << 62
 
 
 class ClusterAwareClient(ClientFeature):
@@ -89,7 +90,8 @@ class GateHooks(GateBase):
 
     def __init__(self, effects: Effects) -> None:
         self.effects: Final = effects
-        self.accepts_writes_until_ms, self.reads_ignore_maxmemory = WRITES_ALWAYS_MS, False
+        self.accepts_writes_until_ms = WRITES_ALWAYS_MS
+        self.reads_ignore_maxmemory = False
         self.held_slots = None
         #: The check of each `CheckStep`, if it is set. The first three also have attributes.
         self.checks: list[Check | None] = [None] * len(CheckStep)

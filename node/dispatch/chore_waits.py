@@ -27,7 +27,8 @@ class ChoreWait(Wait):
         release: Callable[["ChoreWait"], None] = lambda wait: None,
     ) -> None:
         super().__init__(lambda: release(self))
-        self._clients, self.session = clients, session
+        self._clients = clients
+        self.session = session
 
     @staticmethod
     def can_wait(session: Session) -> bool:
@@ -57,7 +58,8 @@ class SlowReplies:
     """Builds expensive replies in a chore, one after the other, so that only their clients wait."""
 
     def __init__(self, chores: Chores, clients: Clients) -> None:
-        self._chores, self._clients = chores, clients
+        self._chores = chores
+        self._clients = clients
         self._pending: dict[ChoreWait, Iterator[bytes]] = {}
         self._chore = chores.add("replies", self._step, self._pending.__len__, high_backlog=2)
 

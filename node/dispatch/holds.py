@@ -119,7 +119,8 @@ class RequestHolds:
         """Pause clients. An existing pause for `reason` can only become longer or stricter."""
         old = self._pauses.get(reason)
         if old is not None:
-            mode, until_ms = max(mode, old[0]), max(until_ms, old[1])
+            mode = max(mode, old[0])
+            until_ms = max(until_ms, old[1])
         self._pauses[reason] = (mode, until_ms)
         self._pause_timer.update()
         # Expiration and eviction are also writes, so suspend them.

@@ -27,7 +27,8 @@ class HotKeys:
             lines = raw_input.split(b"\r\n", 5)
             if len(lines) < 6 or not lines[0].startswith(b"*"):
                 continue
-            name, key = lines[2].upper(), lines[4]
+            name = lines[2].upper()
+            key = lines[4]
             command = commands.get(name)
             # Ignore WATCH, which doesn't access the key. The live page uses it to probe nodes.
             if command is None or not command.spec.key_specs or name == b"WATCH":

@@ -41,7 +41,8 @@ class HandlerFactoryUsingParts:
     """A placeholder for a function that `make` creates from a node's parts when it's bound."""
 
     def __init__(self, make: Callable[..., Callable[..., Any]]) -> None:
-        self.factory, self.__doc__ = make, make.__doc__
+        self.factory = make
+        self.__doc__ = make.__doc__
 
     def __call__(self, *args: object) -> Any:
         raise TypeError("this function has to be bound to a node first")

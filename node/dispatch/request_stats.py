@@ -73,7 +73,8 @@ class CommandLog:
         #: Commands that reach this value are logged. A negative value disables the log.
         self.threshold = -1
         #: Longer requests and arguments are truncated, so that the log stays small.
-        self.logged_args_max, self.argument_max_bytes = 32, 128
+        self.logged_args_max = 32
+        self.argument_max_bytes = 128
         self._entries: deque[LogEntry] = deque(maxlen=128)
         self._next_id = 0
 
@@ -151,15 +152,22 @@ class RequestStats:
         #: The times that this node became or remained a primary without ruling out that another
         #: node of its shard has newer data.
         self.unverified_promotions = 0
-        self.connections_total = self.connections_rejected = 0
+        self.connections_total = 0
+        self.connections_rejected = 0
         #: Clients that were disconnected because of too much unprocessed input or unread output.
-        self.input_limit_disconnections = self.output_limit_disconnections = 0
+        self.input_limit_disconnections = 0
+        self.output_limit_disconnections = 0
         #: Bytes received from and sent to clients.
-        self.input_bytes = self.output_bytes = 0
+        self.input_bytes = 0
+        self.output_bytes = 0
         #: Socket reads and writes, and passes of the event loop.
-        self.reads = self.writes = self.event_loop_cycles = 0
+        self.reads = 0
+        self.writes = 0
+        self.event_loop_cycles = 0
         #: The count, total duration and maximum duration of the commands added to the slow log.
-        self.slow_count = self.slow_total_us = self.slowest_us = 0
+        self.slow_count = 0
+        self.slow_total_us = 0
+        self.slowest_us = 0
 
     def set_certificates(self, certificates: dict[str, Certificate]) -> None:
         """Replace the certificates that INFO shows."""

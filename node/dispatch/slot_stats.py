@@ -36,7 +36,9 @@ class SlotStats:
         counters = self._int_counters
         for slot in slots:
             first = slot * _COUNTERS_PER_SLOT
-            counters[first] = counters[first + 1] = counters[first + 2] = 0
+            counters[first] = 0
+            counters[first + 1] = 0
+            counters[first + 2] = 0
 
     def record_request(
         self, command: Command, args: Sequence[bytes], nanoseconds: int, output_bytes: int

@@ -11,14 +11,14 @@ from typing import Final
 #: Commands that don't reveal data, although that can't be inferred from their flags.
 _COMMANDS_REVEALING_NO_DATA: Final = frozenset(
     {
-        *("ping", "asking", "wait", "waitaof", "psync", "sync", "pfselftest"),
-        *("save", "bgsave", "bgrewriteaof", "cluster|keyslot", "cluster|links"),
-        *("memory|stats", "memory|doctor", "memory|purge", "memory|malloc-stats"),
-        *("module|list", "module|load", "module|loadex", "module|unload"),
-        *("script|load", "script|exists", "script|show", "script|flush", "script|debug"),
-        *("script|kill", "function|kill", "function|stats", "source|serve", "source|list"),
+        "ping", "asking", "wait", "waitaof", "psync", "sync", "pfselftest",
+        "save", "bgsave", "bgrewriteaof", "cluster|keyslot", "cluster|links",
+        "memory|stats", "memory|doctor", "memory|purge", "memory|malloc-stats",
+        "module|list", "module|load", "module|loadex", "module|unload",
+        "script|load", "script|exists", "script|show", "script|flush", "script|debug",
+        "script|kill", "function|kill", "function|stats", "source|serve", "source|list",
     }
-)
+)  # fmt: skip
 
 
 def may_reveal_data(name: str, flags: Collection[str], has_keys: bool, is_container: bool) -> bool:

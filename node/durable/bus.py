@@ -105,7 +105,8 @@ class ShardBus:
         log = self._context.log
         try:
             name, _, rest = text.decode("ascii").partition(" ")
-            shard_id, message = parse_id(name), parse_message(rest)
+            shard_id = parse_id(name)
+            message = parse_message(rest)
         except ValueError as failure:
             log.verbose(f"Unreadable message from node {sender}: {failure}")
             return

@@ -200,7 +200,8 @@ class ShardLinks:
 
     def info_fields(self) -> list[tuple[str, int | str]]:
         """Return the shard's INFO fields, or an empty list if the node isn't in a durable shard."""
-        shard, member = self._shard, self._shard.member
+        shard = self._shard
+        member = self._shard.member
         if member is None:
             return []
         state = member.state

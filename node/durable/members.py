@@ -65,12 +65,14 @@ class ShardMembers:
     def __init__(
         self, context: NodeContext, persistence: Persistence, shard: Shard, cluster: ClusterPort
     ) -> None:
-        self._config, self._log = context.config, context.log
+        self._config = context.config
+        self._log = context.log
         self._persistence = persistence
         self._shard = shard
         self._cluster = cluster
         self._tick_count = 0
-        self._no_witness_until_tick = self._next_witness_request_tick = 0
+        self._no_witness_until_tick = 0
+        self._next_witness_request_tick = 0
         #: Slots that an operator has assigned to this primary but that aren't in a shard record
         #: yet.
         self._pending_added_slots = 0
@@ -124,7 +126,8 @@ class ShardMembers:
     def on_tick(self) -> None:
         """Make the next pending membership change, if any."""
         self._tick_count += 1
-        shard, config = self._shard, self._shard.latest_shard_record
+        shard = self._shard
+        config = self._shard.latest_shard_record
         member = shard.member
         self._cluster.core.set_shard_members(() if config is None else config.members)
         if member is None:
@@ -189,8 +192,10 @@ class ShardMembers:
         A node with no slots or replicas may still become a replica, so it only creates a shard if
         `is_requested` is set.
         """
-        shard, state = self._shard, self._cluster.core.view
-        member, myself = shard.member, state.myself
+        shard = self._shard
+        state = self._cluster.core.view
+        member = shard.member
+        myself = state.myself
         if member is None or shard.latest_shard_record is not None or not shard.may_create_shard:
             return
         others = state.replicas_of(myself)
@@ -203,7 +208,8 @@ class ShardMembers:
 
     def _update_replica_membership(self, node: Node) -> bool:
         """Add a replica as a member, or keep it as a learner. Return whether anything changed."""
-        node_id, config = node.node_id, self._shard.latest_shard_record
+        node_id = node.node_id
+        config = self._shard.latest_shard_record
         assert config is not None
         is_member = node_id in config.members
         if node.flags & NodeFlag.NOFAILOVER or node_id in self._planner_removal_requests:
@@ -236,7 +242,8 @@ class ShardMembers:
         `is_urgent` means that the other member is shutting down and is only waiting for a witness
         to respond.
         """
-        state, witness = self._cluster.core.view, config.witness
+        state = self._cluster.core.view
+        witness = config.witness
         offers = self._shard.bus.nodes_offering_to_witness
         requested = self._planner_witness_requests
         if witness is not None:
@@ -310,7 +317,8 @@ class ShardMembers:
                 self._planner_witness_requests, 1
             )
         if self._planner_removal_requests:
-            state, config = self._cluster.core.view, self._shard.latest_shard_record
+            state = self._cluster.core.view
+            config = self._shard.latest_shard_record
             present = [node.node_id for node in state.replicas_of(state.myself)]
             present += config.members if config else ()
             # A node may leave up to half a timeout after the planner last saw it as released.
@@ -322,7 +330,8 @@ class ShardMembers:
     @property
     def is_membership_changing(self) -> bool:
         """Whether a shard record is uncommitted or a recent planner request is still pending."""
-        member, config = self._shard.member, self._shard.latest_shard_record
+        member = self._shard.member
+        config = self._shard.latest_shard_record
         if member is None or config is None or not self._shard.is_primary:
             return False
         is_due = any(
@@ -332,7 +341,8 @@ class ShardMembers:
         return is_due or bool(self._planner_witness_requests) or not member.is_config_committed
 
     def membership(self) -> DurableMembership:
-        shard, config = self._shard, self._shard.latest_shard_record
+        shard = self._shard
+        config = self._shard.latest_shard_record
         leaving = sorted(self._unexpired_requests(self._planner_removal_requests, 2))
         known = DurableMembership(shard.shard_id, is_leaderless=shard.is_leaderless)
         if config is None:
@@ -351,7 +361,8 @@ class ShardMembers:
 
     def maybe_handle_request(self, request: Request) -> CommandResult | None:
         """Handle a request that behaves differently in a durable shard, or return None."""
-        shard, config = self._shard, self._shard.latest_shard_record
+        shard = self._shard
+        config = self._shard.latest_shard_record
         if not shard.is_durable_mode_on:
             return None
         match request:
@@ -426,7 +437,8 @@ class ShardMembers:
 
         Only an operator may take them back, because that shard may have acknowledged writes.
         """
-        config, state = self._shard.latest_shard_record, self._cluster.core.view
+        config = self._shard.latest_shard_record
+        state = self._cluster.core.view
         handover = None if config is None else config.handover
         if handover is None or handover.slots != slots:
             return False

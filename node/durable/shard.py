@@ -139,7 +139,8 @@ class Shard:
 
     def enable_durable_mode(self) -> None:
         """Enable durable mode on a running node. Its data may become a new shard's initial data."""
-        self.is_durable_mode_on, self._replication.durable_hooks = True, self._replication_links
+        self.is_durable_mode_on = True
+        self._replication.durable_hooks = self._replication_links
         self.slots.set_served_slots(0)
         self._replication.replicate_from(*NO_PRIMARY_ADDRESS)
         self._enable_reply_and_aof_hooks()
@@ -148,13 +149,16 @@ class Shard:
 
     def leave_and_disable_durable_mode(self) -> None:
         """Disable durable mode and leave the shard."""
-        self.is_durable_mode_on, self._driver, self.shard_id = False, None, ""
+        self.is_durable_mode_on = False
+        self._driver = None
+        self.shard_id = ""
         self.records_not_passed_to_member.clear()
         self.slots.set_served_slots(None)
         self.slots.set_recorded_slots(None)
         self._storage.clear_membership()
         self._cluster.nodes_conf.save()
-        self._persistence.must_fsync_always, self._replication.durable_hooks = False, None
+        self._persistence.must_fsync_always = False
+        self._replication.durable_hooks = None
         self.runtime.held_replies.set_reply_hold_guard(None)
         self.runtime.aof.set_shard_stream(None)
         self._cluster.restore_replication_role()
@@ -524,7 +528,8 @@ class Shard:
 
     def member_hosts(self) -> list[str]:
         """Return the IP addresses of the other members."""
-        config, state = self.latest_shard_record, self._cluster.core.view
+        config = self.latest_shard_record
+        state = self._cluster.core.view
         nodes = () if config is None else map(state.nodes.get, config.members)
         return [node.ip for node in nodes if node is not None and node is not state.myself]
 

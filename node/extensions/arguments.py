@@ -179,7 +179,9 @@ class CommandArgumentParser:
     def parse_args(self, args: Sequence[bytes]) -> list[Any]:
         """Return the function's arguments. `args[0]` is the command name."""
         values = [*self._defaults]
-        index, position, end = 0, 1, len(args)
+        index = 0
+        position = 1
+        end = len(args)
         while index < len(self._consumers):
             consumer = self._consumers[index]
             if consumer.argument.is_optional:
@@ -240,7 +242,8 @@ def infer_key_positions(arguments: Sequence[Argument]) -> str:
     Raise ValueError if they can't be inferred from the syntax.
     """
     positions: list[str] = []
-    position, is_known = 1, True
+    position = 1
+    is_known = True
     for index, argument in enumerate(arguments):
         parts = argument.arguments if argument.type is ArgumentType.BLOCK else (argument,)
         offsets = [offset for offset, part in enumerate(parts) if part.type is ArgumentType.KEY]

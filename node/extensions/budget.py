@@ -65,13 +65,17 @@ class Budget:
         is_limited: bool = True,
         reply_limit_bytes: int = 0,
     ) -> None:
-        self._config, self.timer, self._log = config, timer, log
+        self._config = config
+        self.timer = timer
+        self._log = log
         #: The client's output limit in bytes, or 0 if there is none.
         self._reply_limit_bytes = reply_limit_bytes
         #: The directive that determines `_memory_limit_bytes`, for the error message.
         self._memory_limit_directive = b"maxmemory"
         self.used_bytes = 0
-        self._deadline_ns = self._steps_left = self._memory_limit_bytes = inf
+        self._deadline_ns = inf
+        self._steps_left = inf
+        self._memory_limit_bytes = inf
         self._is_limited = is_limited
         self.renew()
 

@@ -114,9 +114,14 @@ class Key(Generic[V]):
     def __init__(self, name: bytes, kind: type[V], database: Database, is_write: bool) -> None:
         #: The name of the key.
         self.name = name
-        self._value_type, self._database, self._is_write = kind, database, is_write
+        self._value_type = kind
+        self._database = database
+        self._is_write = is_write
         self._value: V | None = None
-        self._is_value_fetched = self._is_value_assigned = self._is_new = self._is_emptied = False
+        self._is_value_fetched = False
+        self._is_value_assigned = False
+        self._is_new = False
+        self._is_emptied = False
 
     @property
     def value(self) -> V | None:
@@ -130,14 +135,17 @@ class Key(Generic[V]):
             found = database.get_for_write(self.name) if self._is_write else database.get(self.name)
             if found is not None and not isinstance(found, self._value_type):
                 raise WrongTypeError
-            self._value, self._is_value_fetched = found, True
+            self._value = found
+            self._is_value_fetched = True
         return self._value
 
     @value.setter
     def value(self, value: V | None) -> None:
         if not self._is_write:
             raise TypeError("only a command with the flag `write` can change a key")
-        self._value, self._is_value_fetched, self._is_value_assigned = value, True, True
+        self._value = value
+        self._is_value_fetched = True
+        self._is_value_assigned = True
 
     @property
     def exists(self) -> bool:
@@ -175,11 +183,14 @@ class Key(Generic[V]):
 
         The command's keyspace event is emitted before the `del` event.
         """
-        self.value, self._is_emptied = None, True
+        self.value = None
+        self._is_emptied = True
 
     def commit(self, event: bytes, *, is_unchanged: bool) -> None:
         """Commit the function's changes. Internal to this package."""
-        database, name, value = self._database, self.name, self._value
+        database = self._database
+        name = self.name
+        value = self._value
         if self._is_new and is_unchanged:
             return
         if not self._is_value_assigned:
@@ -199,7 +210,8 @@ class Key(Generic[V]):
         Replicas receive the value, because they don't repeat the work. The value is read again when
         the function resumes.
         """
-        database, name = self._database, self.name
+        database = self._database
+        name = self.name
         dirty = database.effects.dirty
         self.commit(event, is_unchanged=is_unchanged)
         if database.effects.dirty != dirty:
@@ -207,7 +219,10 @@ class Key(Generic[V]):
             if self._value is not None:
                 commands = commands_to_replace_key(name, self._value, database.expiry(name))
             database.effects.propagate_instead(database.index, *commands)
-        self._is_value_fetched = self._is_value_assigned = self._is_new = self._is_emptied = False
+        self._is_value_fetched = False
+        self._is_value_assigned = False
+        self._is_new = False
+        self._is_emptied = False
 
     def propagate_after_failure(self, event: bytes) -> None:
         """Resend the value to replicas and the AOF after a failure. Internal to this package."""
@@ -260,8 +275,10 @@ class SingleValueCommand(SingleValueCommandBase):
         self.function = function
         self.value_type = kind
         self.keyspace_event = event
-        self.arg_reader, self.is_write = reader, is_write
-        self._may_be_missing, self._ignores_other_types = may_be_missing, ignores_other_types
+        self.arg_reader = reader
+        self.is_write = is_write
+        self._may_be_missing = may_be_missing
+        self._ignores_other_types = ignores_other_types
 
     def value_if_missing_or_wrong_type(self, found: Any) -> Any:
         if isinstance(found, self.value_type):
@@ -345,11 +362,14 @@ class Call(ScriptLikeCommand):
         self.thread_local = THREAD_STATE
         self.loop = lua_states.request_loop
         self.script_state = lua_states.running_script
-        self.function, self.arg_reader, self.first_key = function, reader, first_key
+        self.function = function
+        self.arg_reader = reader
+        self.first_key = first_key
         self.command_rules = (
             _READ_WRITE_CALL_PERMISSIONS if is_write else _READ_ONLY_CALL_PERMISSIONS
         )
-        self.encoder, self.reply_parser = RESP3, hiredis.Reader()
+        self.encoder = RESP3
+        self.reply_parser = hiredis.Reader()
         self._run_script_call = lua_states.python_function_calls.run
 
     def run_nested_in_python(self, args: list[bytes]) -> bytes:
@@ -436,7 +456,8 @@ def wrap_generator_function(
             watchers.report_pending_changes()  # A search must see its own transaction's writes.
         keys: list[Key[Any]] = []
         running = THREAD_STATE.running_command
-        running.session, running.writable_keys = session, keys
+        running.session = session
+        running.writable_keys = keys
         arguments = reader.read(args)
 
         def reply(result: Any) -> bytes:

@@ -51,7 +51,8 @@ class RunningCommand(ExtensionFrame):
         self._last_slow_warning_ms: dict[Callable[..., Any], int] = {}
         #: The budget, and the number of the command that it belongs to. It is created lazily,
         #: because most commands don't need one.
-        self._budget, self._budget_command_number = _unlimited_budget(), -1
+        self._budget = _unlimited_budget()
+        self._budget_command_number = -1
         #: Set during an index update, which is exempt from the time limit.
         self.index_update_budget: Budget | None = None
 
@@ -79,7 +80,8 @@ class RunningCommand(ExtensionFrame):
 
     def set_budget(self, budget: Budget) -> None:
         """Make this the budget of the running function."""
-        self._budget, self._budget_command_number = budget, self.command_serial
+        self._budget = budget
+        self._budget_command_number = self.command_serial
 
     def encode_reply_within_limits(self, session: Session, result: Any, is_write: bool) -> bytes:
         context = session.context
@@ -100,7 +102,8 @@ class RunningCommand(ExtensionFrame):
             self.watchdog.start()
 
     def on_slow_function(self, function: Callable[..., Any], elapsed_ns: int) -> None:
-        session, elapsed_ms = self.session, elapsed_ns // 1_000_000
+        session = self.session
+        elapsed_ms = elapsed_ns // 1_000_000
         assert session is not None
         now_ms = session.context.clock.now_ms
         is_stopped = self.timed_out_command_serial == self.command_serial

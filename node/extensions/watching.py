@@ -141,7 +141,8 @@ class KeyChangeWatchers:
     wanted_effects: Final = ConsumerInterest(wants_only_watched_keys=True)
 
     def __init__(self, context: NodeContext, loading: LoadingState) -> None:
-        self._context, self._keyspace = context, context.keyspace
+        self._context = context
+        self._keyspace = context.keyspace
         self._index_update_budget = Budget(context.config, context.timer_ns, context.log)
         loading.end_listeners.append(self._on_data_loaded)
         #: The callbacks that have received all existing keys of this node.

@@ -92,7 +92,9 @@ class SuspendedCommands:
     def __init__(
         self, context: NodeContext, clients: Clients, gate: Gate, holds: RequestHolds
     ) -> None:
-        self._context, self._clients, self._gate = context, clients, gate
+        self._context = context
+        self._clients = clients
+        self._gate = gate
         self._executor: Executor | None = None
         #: The memory held by each suspended command, and the total. They share a single limit.
         self._held_bytes_by_command: dict[_Coroutine, int] = {}
@@ -103,7 +105,8 @@ class SuspendedCommands:
         self._ticker = context.timers.add_ticker("extensions", self._retry, lambda: self._postponed)
 
     def _retry(self) -> None:
-        callbacks, self._postponed = self._postponed, []
+        callbacks = self._postponed
+        self._postponed = []
         for callback in callbacks:
             callback()
 
@@ -158,9 +161,8 @@ class SuspendedCommands:
             job,
             lambda result, failure: self._on_job_done(session, wait, coroutine, result, failure),
         )
-        self._held_bytes_by_command[coroutine] = held_bytes = (
-            0 if coroutine.budget is None else coroutine.budget.used_bytes
-        )
+        held_bytes = 0 if coroutine.budget is None else coroutine.budget.used_bytes
+        self._held_bytes_by_command[coroutine] = held_bytes
         self._total_held_bytes += held_bytes
 
     def _release_held_bytes(self, coroutine: "_Coroutine") -> None:
@@ -224,7 +226,9 @@ class _Coroutine:
         reply: Callable[[Any], bytes],
         effects: Effects,
     ) -> None:
-        self._generator, self._make_step_scope, self._encode_reply = generator, make_scope, reply
+        self._generator = generator
+        self._make_step_scope = make_scope
+        self._encode_reply = reply
         self._effects = effects
         self.has_written = False
         self.budget: Budget | None = None
@@ -241,7 +245,8 @@ class _Coroutine:
         dirty_before = self._effects.dirty
         with self._make_step_scope():
             running = THREAD_STATE.running_command
-            budget = self.budget = self.budget or running.budget()
+            budget = self.budget or running.budget()
+            self.budget = budget
             running.set_budget(budget)
             if held_bytes is not None:
                 budget.renew(held_bytes)

@@ -69,7 +69,9 @@ class HotKeyTracking:
     """The active or latest measurement of one node."""
 
     def __init__(self, context: NodeContext, gate: Gate, process: Process) -> None:
-        self._context, self._gate, self._process = context, gate, process
+        self._context = context
+        self._gate = gate
+        self._process = process
         self.measurement: HotKeysMeasurement | None = None
         self._timer = context.timers.add("hot_keys", self._stop_if_due, self._end_ms)
 
@@ -116,7 +118,8 @@ class HotKeyTracking:
         active = self.measurement
         if not keys or active is None:
             return
-        options, net_bytes = active.options, encoded_request_size(args) + len(reply)
+        options = active.options
+        net_bytes = encoded_request_size(args) + len(reply)
         active.total_cost.add(nanoseconds, net_bytes)
         if options.slots is not None and key_slot(keys[0]) not in options.slots:
             return

@@ -109,7 +109,8 @@ class Leases(ClientFeature):
         if self._clock.unfrozen_now_ms >= self._read_window_end_ms:
             self._read_counts.clear()
             self._read_window_end_ms = self._clock.unfrozen_now_ms + _HOT_KEY_WINDOW_MS
-        count = self._read_counts[db_key] = self._read_counts.get(db_key, 0) + 1
+        count = self._read_counts.get(db_key, 0) + 1
+        self._read_counts[db_key] = count
         if self._ticker.due_ms == NEVER_MS:
             self._ticker.update()
         return count >= _HOT_KEY_MIN_READS_PER_WINDOW
@@ -135,7 +136,8 @@ class Leases(ClientFeature):
             self._ticker.update()
         if db_key not in self._leases:
             self._update_accounting(db_key[1], 1)
-        lease = self._leases[db_key] = Lease(token, None, self._clock.now_ms + ttl_ms)
+        lease = Lease(token, None, self._clock.now_ms + ttl_ms)
+        self._leases[db_key] = lease
         self._set_holder(session, lease)
         return True
 
@@ -176,7 +178,8 @@ class Leases(ClientFeature):
         lease = self.find(db_key)
         if lease is None or lease.token != token:
             return False
-        lease.holder, lease.no_value_reason = None, outcome
+        lease.holder = None
+        lease.no_value_reason = outcome
         lease.expire_at_ms = self._clock.now_ms + ttl_ms
         self.on_lease_end(db_key)
         return True

@@ -42,14 +42,16 @@ class NodeAddresses(NamedTuple):
 def format_slots(slots: Iterable[int]) -> bytes:
     """Format slots as single numbers and ranges, in ascending order."""
     parts: list[bytes] = []
-    first = last = -2
+    first = -2
+    last = -2
     for slot in sorted(set(slots)):
         if slot == last + 1:
             last = slot
             continue
         if last >= 0:
             parts.append(_format_range(first, last))
-        first = last = slot
+        first = slot
+        last = slot
     if last >= 0:
         parts.append(_format_range(first, last))
     return b",".join(parts)
@@ -73,7 +75,8 @@ class MaintenanceNotifier:
         self._unannounced_migrating_slots: set[int] = set()
         #: (from, to) -> slots.
         self._unannounced_migrated_slots: dict[tuple[NodeAddresses, NodeAddresses], set[int]] = {}
-        self._next_migrating_notice_ms = self._next_migrated_notice_ms = 0
+        self._next_migrating_notice_ms = 0
+        self._next_migrated_notice_ms = 0
         self._ticker = context.timers.add_ticker(
             "maintenance",
             self.send_pending,
@@ -120,11 +123,13 @@ class MaintenanceNotifier:
         now_ms = self._context.clock.monotonic_ms
         if self._unannounced_migrating_slots and now_ms >= self._next_migrating_notice_ms:
             self._next_migrating_notice_ms = now_ms + _MIN_MESSAGE_INTERVAL_MS
-            slots, self._unannounced_migrating_slots = self._unannounced_migrating_slots, set()
+            slots = self._unannounced_migrating_slots
+            self._unannounced_migrating_slots = set()
             self._push_to_subscribers(b"SMIGRATING", lambda _: bulk(format_slots(slots)))
         if self._unannounced_migrated_slots and now_ms >= self._next_migrated_notice_ms:
             self._next_migrated_notice_ms = now_ms + _MIN_MESSAGE_INTERVAL_MS
-            moves, self._unannounced_migrated_slots = self._unannounced_migrated_slots, {}
+            moves = self._unannounced_migrated_slots
+            self._unannounced_migrated_slots = {}
             self._push_to_subscribers(b"SMIGRATED", partial(_encode_slot_migrations, moves))
         self._ticker.update()
 

@@ -82,7 +82,8 @@ class KeyspaceNotifications:
                 return
         elif not (pubsub.channels.subscribers_by_name or pubsub.patterns.subscribers_by_name):
             return
-        events, keyspace = batch.events, self._context.keyspace
+        events = batch.events
+        keyspace = self._context.keyspace
         if keyspace.hidden_slots:
             events = tuple(each for each in events if not keyspace.database(0).is_hidden(each.key))
         for event in events:

@@ -105,16 +105,19 @@ class PubSub:
         self.shard_channels = SubscriberTable(b"s", "shard_channels")
         self.subscriber_tables: Final = (self.channels, self.patterns, self.shard_channels)
         self._matchers: dict[bytes, Callable[[bytes], bool]] = {}
-        shared = self._core_subscriptions = context.subscriptions
+        shared = context.subscriptions
+        self._core_subscriptions = shared
         shared.by_channel = self.channels.subscribers_by_name
         shared.by_pattern = self.patterns.subscribers_by_name
         shared.by_shard_channel = self.shard_channels.subscribers_by_name
         shared.deliver_to_pattern_subscribers = self._deliver_to_pattern_subscribers
         shared.forward_to_cluster = None
-        shared.clients_with_output, shared.resp2_encoder = clients.sessions_to_process, RESP2
+        shared.clients_with_output = clients.sessions_to_process
+        shared.resp2_encoder = RESP2
         shared.channel_table = self.channels
         shared.create_subscriber_state = lambda: Subscriptions(self)
-        shared.normal_kind, shared.subscriber_kind = ClientKind.NORMAL, ClientKind.PUBSUB
+        shared.normal_kind = ClientKind.NORMAL
+        shared.subscriber_kind = ClientKind.PUBSUB
 
     def set_cluster_publisher(self, publish_to_cluster: Callable[[bytes, bytes], None]) -> None:
         """Forward published messages to the other nodes of a cluster."""
@@ -194,6 +197,7 @@ class PubSub:
 def _confirmation(
     session: Session, table: SubscriberTable, reply_type: bytes, name: bytes | None
 ) -> bytes:
-    encoder, count = session.encoder, count_subscriptions(session, table)
+    encoder = session.encoder
+    count = count_subscriptions(session, table)
     shown = encoder.null if name is None else bulk(name)
     return b"".join((encoder.push_header(3), bulk(reply_type), shown, integer(count)))

@@ -77,7 +77,8 @@ class TrackingState(ClientFeature):
 
     def on_stop(self, session: Session) -> None:
         """Stop tracking."""
-        session.tracks_reads = session.tracks_own_writes = False
+        session.tracks_reads = False
+        session.tracks_own_writes = False
         self._client_tracking.remove_session(session)
 
 
@@ -123,13 +124,16 @@ class ClientTracking:
         """Enable tracking for a session, or change its options; prefixes are added."""
         tracker = self._sessions.get(session)
         if tracker is None:
-            tracker = self._sessions[session] = TrackingState(self)
+            tracker = TrackingState(self)
+            self._sessions[session] = tracker
             if len(self._sessions) == 1:
                 self._gate.set_client_tracking_listeners(self.after_command, self._on_key_modified)
         tracker.redirect_id = redirect_id
         tracker.is_broadcast = is_broadcast
-        tracker.is_opt_in, tracker.is_opt_out = is_opt_in, is_opt_out
-        tracker.is_noloop = session.tracks_own_writes = is_noloop
+        tracker.is_opt_in = is_opt_in
+        tracker.is_opt_out = is_opt_out
+        tracker.is_noloop = is_noloop
+        session.tracks_own_writes = is_noloop
         session.tracks_reads = not (is_opt_in or is_broadcast)
         tracker.is_redirect_broken = False
         if is_broadcast:
@@ -158,7 +162,8 @@ class ClientTracking:
 
     def _clear_table(self) -> None:
         self.readers_by_key.clear()
-        self.key_reader_pair_count = self._clients.tracking_table_bytes = 0
+        self.key_reader_pair_count = 0
+        self._clients.tracking_table_bytes = 0
 
     # --- reads -------------------------------------------------------------------------------
 
@@ -187,11 +192,13 @@ class ClientTracking:
             session.reevaluate_gating()
 
     def _track_read_keys(self, session_id: int, keys: Sequence[bytes]) -> None:
-        table, clients = self.readers_by_key, self._clients
+        table = self.readers_by_key
+        clients = self._clients
         for key in keys:
             readers = table.get(key)
             if readers is None:
-                readers = table[key] = {}
+                readers = {}
+                table[key] = readers
                 clients.tracking_table_bytes += _entry_bytes(key, 0)
             if session_id not in readers:
                 readers[session_id] = None
@@ -217,7 +224,8 @@ class ClientTracking:
             self._context.timers.request_checks()
 
     def _evict_oldest_entries(self, most: int) -> None:
-        keys_max, bytes_max = self._keys_max, self._bytes_max
+        keys_max = self._keys_max
+        bytes_max = self._bytes_max
         for _ in range(most):
             if (
                 len(self.readers_by_key) <= keys_max

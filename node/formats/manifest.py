@@ -115,7 +115,8 @@ class Manifest:
 
     def add_base_file(self, is_snapshot: bool, node_id: bytes | None = None) -> str:
         """Add a new base file and return its name. The old base is marked as history."""
-        self.base_creator_node_id, self.base_fingerprint = node_id, None
+        self.base_creator_node_id = node_id
+        self.base_fingerprint = None
         if self.base is not None:
             self.history_files.insert(
                 0, ManifestEntry(self.base.name, self.base.sequence, HISTORY_FILE_TYPE)
@@ -189,7 +190,8 @@ def _parse_line(
     if tokens is None or len(tokens) < _MIN_TOKENS_PER_LINE or len(tokens) % 2:
         raise format_error
     fields = {name.lower(): value for name, value in zip(tokens[::2], tokens[1::2], strict=True)}
-    name, kind = fields.get("file", ""), fields.get("type", "")
+    name = fields.get("file", "")
+    kind = fields.get("type", "")
     sequence = parse_integer(encode_lossless(fields.get("seq", "")))
     if not name or sequence is None or sequence < 1:
         raise format_error

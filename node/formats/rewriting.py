@@ -34,7 +34,9 @@ class CommandLayout:
     def __init__(
         self, functions: Sequence[bytes] = (), preamble: bytes = b"", trailer: bytes = b""
     ) -> None:
-        self._function_libraries, self._preamble, self._trailer = functions, preamble, trailer
+        self._function_libraries = functions
+        self._preamble = preamble
+        self._trailer = trailer
         self._checksum = RunningChecksum()
 
     def version_depends_on_values(self, database: Database) -> bool:
@@ -164,14 +166,18 @@ def _batched_commands(
     name: bytes, key: bytes, elements: Iterable[Sequence[bytes]]
 ) -> Iterator[Sequence[bytes]]:
     """Yield commands of limited size. Each element is a sequence of arguments."""
-    args, count, size = [name, key], 0, 0
+    args = [name, key]
+    count = 0
+    size = 0
     for element in elements:
         args += element
         count += 1
         size += len(element[0]) + len(element[-1])
         if count == _MAX_ELEMENTS_PER_COMMAND or size >= _MAX_BUFFERED_COMMAND_BYTES:
             yield tuple(args)
-            args, count, size = [name, key], 0, 0
+            args = [name, key]
+            count = 0
+            size = 0
     if count:
         yield tuple(args)
 

@@ -24,8 +24,16 @@ _PARSE_CHUNK_BYTES: Final = 16 * 1024
 _RECOGNIZED_HEADERS: Final[Mapping[bytes, str]] = {
     name.encode(): name
     for name in (
-        *("accept", "authorization", "content-length", "content-type", "expect", "host"),
-        *("if-match", "if-none-match", "origin", "transfer-encoding"),
+        "accept",
+        "authorization",
+        "content-length",
+        "content-type",
+        "expect",
+        "host",
+        "if-match",
+        "if-none-match",
+        "origin",
+        "transfer-encoding",
     )
 }
 _STATUS_LINES: Final = {
@@ -123,9 +131,11 @@ class HttpRequestStream:
         self._reset_for_next_request()
 
     def _reset_for_next_request(self) -> None:
-        self._target, self._version = b"", ""
+        self._target = b""
+        self._version = ""
         self._headers: dict[str, str] = {}
-        self._is_in_body = self._expects_100_continue = False
+        self._is_in_body = False
+        self._expects_100_continue = False
         #: A list of chunks would take many times their size if they are tiny.
         self._body = bytearray()
         self._is_large_body_allowed = False
@@ -152,7 +162,8 @@ class HttpRequestStream:
 
     def allow_large_body(self) -> None:
         """Allow the current request's large body to be read."""
-        self._is_large_body_allowed, self.headers_awaiting_body_approval = True, None
+        self._is_large_body_allowed = True
+        self.headers_awaiting_body_approval = None
 
     def next_request(self) -> Request | None:
         """Return the next complete request, or None.
@@ -167,7 +178,8 @@ class HttpRequestStream:
             data = self._unparsed_chunks.popleft()
             self.unparsed_bytes -= len(data)
             line, _, head = data.partition(b"\r\n")
-            is_single_request, plain = self._is_between_requests, _MATCH_BODYLESS_REQUEST_LINE(line)
+            is_single_request = self._is_between_requests
+            plain = _MATCH_BODYLESS_REQUEST_LINE(line)
             if is_single_request and plain is not None and head == self._last_raw_headers:
                 # Fast path: clients usually repeat the same headers, so only the request line
                 # changes.
@@ -186,7 +198,8 @@ class HttpRequestStream:
                 and self._requests
                 and self._requests[0].keep_alive
             ):
-                self._last_raw_headers, self._last_headers = head, self._requests[0].headers
+                self._last_raw_headers = head
+                self._last_headers = self._requests[0].headers
         return self._requests.popleft()
 
     @property
@@ -249,7 +262,8 @@ class HttpRequestStream:
 
     def on_headers_complete(self) -> None:
         headers = self._headers
-        version = self._version = self._parser.get_http_version()
+        version = self._parser.get_http_version()
+        self._version = version
         self._is_in_body = True
         if version not in ("1.1", "1.0"):
             raise HttpError(505, f"HTTP/{version} is not supported", _INVALID_HTTP_HINT)
@@ -282,7 +296,8 @@ class HttpRequestStream:
         self._body += part
 
     def on_message_complete(self) -> None:
-        self._has_parse_progress = self._is_between_requests = True
+        self._has_parse_progress = True
+        self._is_between_requests = True
         parser = self._parser
         self._requests.append(
             Request(

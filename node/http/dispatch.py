@@ -92,7 +92,8 @@ class HttpDispatch:
         start = 0
         for group in batch.group_indexes:
             end = start + len(self._command_groups[group])
-            answer = self._replies_by_group[group] = replies[start:end]
+            answer = replies[start:end]
+            self._replies_by_group[group] = answer
             start = end
             target = _maybe_redirect_target(answer, batch.target)
             if target is not None and self._redirect_counts[group] < _REDIRECTS_MAX:

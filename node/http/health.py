@@ -42,7 +42,9 @@ def collect_readiness_state(
         return found
     from ...gossip.model.failover_state import Phase
 
-    state, shard, planning = cluster.core.view, cluster.durable_shard, cluster.planning
+    state = cluster.core.view
+    shard = cluster.durable_shard
+    planning = cluster.planning
     primary = state.primary_of(state.myself) or state.myself
     phase = state.availability.phase if primary is state.myself else Phase.SERVING
     return found._replace(

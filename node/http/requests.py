@@ -101,7 +101,8 @@ class ClientHeaders:
 
 def parse_client_headers_untrusted(headers: Mapping[str, str]) -> ClientHeaders:
     """Parse the headers that are unrelated to the body. Raise HttpError if invalid."""
-    host, origin = headers.get("host", "").lower(), headers.get("origin")
+    host = headers.get("host", "").lower()
+    origin = headers.get("origin")
     if origin is not None and origin.lower().partition("://")[2] != host:
         raise HttpError(
             403,

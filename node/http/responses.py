@@ -44,8 +44,16 @@ _STATUS_AND_HINT_BY_ERROR: Final[Mapping[str, tuple[int, str]]] = {
     "OOM": (503, "raise maxmemory, or choose a maxmemory-policy that evicts keys"),
     **dict.fromkeys(
         (
-            *("ASK", "BUSY", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "MOVED"),
-            *("NOREPLICAS", "TRYAGAIN", "ERR max number of clients reached"),
+            "ASK",
+            "BUSY",
+            "CLUSTERDOWN",
+            "LOADING",
+            "MASTERDOWN",
+            "MISCONF",
+            "MOVED",
+            "NOREPLICAS",
+            "TRYAGAIN",
+            "ERR max number of clients reached",
         ),
         _TRY_LATER_STATUS_AND_HINT,
     ),
@@ -143,7 +151,8 @@ def build_get_response(
         return Response(
             404 if operation.wants_raw_value else 200, _JSON_HEADERS + _CACHE_MISS_HEADER, miss
         )
-    ttl, tag = _ttl_seconds(ttl_ms), f'"{xxh3_64_hexdigest(value)}"'
+    ttl = _ttl_seconds(ttl_ms)
+    tag = f'"{xxh3_64_hexdigest(value)}"'
     more_headers = (
         f"Cache-Status: Clustrio; hit{'' if ttl is None else f'; ttl={ttl}'}\r\n"
         # The ETag of JSON is weak, because the TTL in the body changes while the value doesn't.
@@ -169,7 +178,8 @@ def _ttl_seconds(ttl_ms: Reply) -> int | None:
 
 def _value_and_ttl_as_json_fields(value: Reply, ttl_ms: Reply) -> str:
     """Format a value as the fields of a JSON object."""
-    text, error = "null", ""
+    text = "null"
+    error = ""
     if isinstance(value, bytes):
         try:
             text = json_text(value.decode())

@@ -15,10 +15,15 @@ def _ok_or_err(failed: object) -> str:
 def _progress_fields(persistence: Persistence) -> list[InfoField]:
     """Report a snapshot's progress. Its spool is the equivalent of copy-on-write memory."""
     snapshot = None if persistence.background_save is None else persistence.background_save.snapshot
-    size = peak = done = total = 0
+    size = 0
+    peak = 0
+    done = 0
+    total = 0
     if snapshot is not None:
-        size, peak = snapshot.spool.memory_bytes, snapshot.spool.peak_bytes
-        done, total = snapshot.keys_done, snapshot.keys_total
+        size = snapshot.spool.memory_bytes
+        peak = snapshot.spool.peak_bytes
+        done = snapshot.keys_done
+        total = snapshot.keys_total
     return [
         ("current_cow_peak", peak),
         ("current_cow_size", size),
@@ -34,7 +39,9 @@ def persistence_info(
 ) -> Sequence[InfoField]:
     """Report the state of snapshots and the append-only file."""
     state = persistence
-    snapshots, rewrites, run = state.rdb_save_stats, state.rewrite_stats, state.background_save
+    snapshots = state.rdb_save_stats
+    rewrites = state.rewrite_stats
+    run = state.background_save
     run_s = max(0, context.clock.now_ms - run.started_ms) // 1000 if run is not None else -1
     has_aof = state.aof_state is not AofState.OFF
     fields: list[InfoField] = [

@@ -13,7 +13,8 @@ from .registry import InfoField
 
 
 def _primary_link_fields(context: NodeContext, replication: Replication) -> list[InfoField]:
-    state, now_ms = replication, context.clock.unfrozen_now_ms
+    state = replication
+    now_ms = context.clock.unfrozen_now_ms
     primary = state.primary
     if primary is None:
         return []
@@ -30,7 +31,8 @@ def _primary_link_fields(context: NodeContext, replication: Replication) -> list
     ]
     if is_syncing:
         last_io_ms = state.stats.sync_last_io_ms
-        total, read = state.stats.sync_total_bytes, state.stats.sync_read_bytes
+        total = state.stats.sync_total_bytes
+        read = state.stats.sync_read_bytes
         fields += [
             ("master_sync_total_bytes", total),
             ("master_sync_read_bytes", read),
@@ -52,7 +54,9 @@ def _primary_link_fields(context: NodeContext, replication: Replication) -> list
 
 def replication_info(context: NodeContext, replication: Replication) -> Sequence[InfoField]:
     """Report the node's role, and the state of its replicas or its link to the primary."""
-    state, config, now_ms = replication, context.config, context.clock.unfrozen_now_ms
+    state = replication
+    config = context.config
+    now_ms = context.clock.unfrozen_now_ms
     peers = [peer for peer in state.replicas if peer.has_requested_sync]
     fields: list[InfoField] = [
         ("role", state.role),
@@ -70,7 +74,8 @@ def replication_info(context: NodeContext, replication: Replication) -> Sequence
                 f"offset={peer.receiver_acked_offset},lag={lag}",
             )
         )
-    ids, backlog = state.ids, state.backlog
+    ids = state.ids
+    backlog = state.backlog
     return [
         *fields,
         ("master_failover_state", state.failover.state.value),

@@ -91,7 +91,8 @@ def tls_info(context: NodeContext) -> Sequence[InfoField]:
     fields: list[InfoField] = []
     for name in ("server", "client", "ca"):
         certificate = context.request_stats.certificates.get(name)
-        serial, remaining_s = "none", 0
+        serial = "none"
+        remaining_s = 0
         if certificate is not None:
             serial = certificate.serial
             remaining_s = max(0, certificate.expires_at_s - context.clock.now_ms // 1000)
@@ -170,7 +171,8 @@ def _pause_fields(context: NodeContext, holds: RequestHolds) -> Sequence[InfoFie
 
 def threads_info(context: NodeContext, clients: Clients, loop: Loop) -> Sequence[InfoField]:
     """Report the I/O threads. All clients belong to the first; the others only assist it."""
-    thread_counts, records = loop.thread_io_counts, context.request_stats
+    thread_counts = loop.thread_io_counts
+    records = context.request_stats
     reads = max(0, records.reads - sum(each[0] for each in thread_counts))
     writes = max(0, records.writes - sum(each[1] for each in thread_counts))
     thread_stats = [(len(clients.sessions), reads, writes), *((0, *each) for each in thread_counts)]

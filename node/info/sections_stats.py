@@ -171,7 +171,8 @@ def _eviction_fields(
 
 
 def _compression_fields(context: NodeContext) -> Sequence[InfoField]:
-    compression, codec = context.compression, context.compression.codec
+    compression = context.compression
+    codec = context.compression.codec
     return [
         ("compression_trainings", compression.training_count),
         ("compression_rounds", compression.round_count),

@@ -55,7 +55,8 @@ class RateMeter:
     def per_second(self) -> float:
         """The mean rate in the window that ends with the latest sample."""
         samples = self._samples
-        (first_ms, first_total), (last_ms, last_total) = samples[0], samples[-1]
+        (first_ms, first_total) = samples[0]
+        (last_ms, last_total) = samples[-1]
         growth: float = last_total - first_total
         if (excess_ms := last_ms - _RATE_WINDOW_MS - first_ms) > 0:
             second_ms, second_total = samples[1]
@@ -107,11 +108,16 @@ class TrafficStats:
         )
         self.main_thread_cpu_rate = RateMeter(self.main_thread_cpu_us, now_ms)
         self._rates = (
-            *(self.commands_rate, self.input_rate, self.output_rate),
-            *(self.replication_input_rate, self.replication_output_rate),
-            *(self.event_loop_cycle_rate, self.main_thread_cpu_rate),
+            self.commands_rate,
+            self.input_rate,
+            self.output_rate,
+            self.replication_input_rate,
+            self.replication_output_rate,
+            self.event_loop_cycle_rate,
+            self.main_thread_cpu_rate,
         )
-        self._memory_measured_at_ms = self._next_memory_measure_ms = now_ms
+        self._memory_measured_at_ms = now_ms
+        self._next_memory_measure_ms = now_ms
 
     def sample_rates(self) -> None:
         """Record the current totals. An idle node mostly just samples its number of commands."""
@@ -164,7 +170,8 @@ class TrafficStats:
         self._context.defrag.reset_counts()
         self._context.compression.reset_counts()
         self._context.compression.reset_counts()
-        self._client_eviction.evicted_count = self._scripts.evicted_count = 0
+        self._client_eviction.evicted_count = 0
+        self._scripts.evicted_count = 0
         self._replication.stats.reset()
         self._persistence.reset_counts()
         self.command_totals.reset()

@@ -94,7 +94,8 @@ class Eviction:
             self._gate.require_gate_for_all_clients("memory", is_overrun)
 
     def _measure_non_data_memory(self) -> None:
-        limit, defrag = self._memory_limit, self._context.defrag
+        limit = self._memory_limit
+        defrag = self._context.defrag
         overhead = MemoryOverhead(
             clients_bytes=total_client_bytes(self._clients),
             client_tracking_bytes=self._clients.tracking_table_bytes,
@@ -114,7 +115,8 @@ class Eviction:
         )
 
     def _on_compression_progress(self) -> None:
-        limit, size_bytes = self._memory_limit, self._compression.used_bytes
+        limit = self._memory_limit
+        size_bytes = self._compression.used_bytes
         if size_bytes != limit.overhead.compression_bytes:
             self._set_overhead(evolve(limit.overhead, compression_bytes=size_bytes))
         if limit.overdraft_bytes:
@@ -128,10 +130,12 @@ class Eviction:
     def _tune_adaptive_policy(self) -> int:
         """Tune the adaptive policy to the cache size; return its ghost entries' memory usage."""
         keyspace = self._context.keyspace
-        adaptive, budget = keyspace.adaptive_policy, keyspace.budget
+        adaptive = keyspace.adaptive_policy
+        budget = keyspace.budget
         if adaptive is None:
             return 0
-        count, limit_bytes = keyspace.key_count(), self._memory_limit.maxmemory_bytes
+        count = keyspace.key_count()
+        limit_bytes = self._memory_limit.maxmemory_bytes
         adaptive.ticks_per_byte = 512 / (limit_bytes or max(budget.used_bytes, 1 << 20))
         if count:
             adaptive.key_size_cap_bytes = 16 * budget.used_bytes / count
@@ -218,8 +222,10 @@ class Eviction:
     @property
     def has_room_for_data(self) -> bool:
         """Whether this replica could be promoted without rejecting writes or evicting many keys."""
-        limit, budget = self._memory_limit, self._context.keyspace.budget
-        keyspace, can_evict = self._context.keyspace, budget.eviction_order != NO_EVICTION
+        limit = self._memory_limit
+        budget = self._context.keyspace.budget
+        keyspace = self._context.keyspace
+        can_evict = budget.eviction_order != NO_EVICTION
         if budget.only_volatile:
             can_evict &= 2 * keyspace.database(0).volatile_key_count > keyspace.key_count()
         margin_bytes = limit.maxmemory_bytes * _REPLICA_EXCESS_FRACTION if can_evict else 0
@@ -306,7 +312,8 @@ class Eviction:
 
     def _compress_or_evict(self, is_time_up: Callable[[], bool]) -> bool:
         """Compress values or evict keys for a command; return False if neither is possible."""
-        compression, limit = self._compression, self._memory_limit
+        compression = self._compression
+        limit = self._memory_limit
         if compression.is_behind:
             compression.catch_up(lambda: not limit.is_exceeded or is_time_up())
             if not limit.is_exceeded or compression.is_behind:
@@ -316,7 +323,8 @@ class Eviction:
 
     def _evict(self, target_bytes: int, is_time_up: Callable[[], bool]) -> bool:
         """Evict keys until the target is met or time is up; return False if none are left."""
-        context, keyspace = self._context, self._context.keyspace
+        context = self._context
+        keyspace = self._context.keyspace
         if keyspace.budget.eviction_order == NO_EVICTION:
             return False
         started_ns = context.timer_ns()
@@ -352,7 +360,8 @@ class Eviction:
             if not candidates:
                 return False
             _, key, database = max(candidates, key=lambda candidate: candidate[0])
-            keys, values = [key], database.remove_many([key], True)
+            keys = [key]
+            values = database.remove_many([key], True)
         budget.evicted_count += len(keys)
         if keys:
             keyspace.record_local_change()

@@ -133,7 +133,8 @@ class MemoryLimit:
     def set_maxmemory(self, size_bytes: int) -> None:
         """Start over with a new `maxmemory`."""
         self.maxmemory_bytes = size_bytes
-        self.unaccounted_bytes = self.overdraft_bytes = 0
+        self.unaccounted_bytes = 0
+        self.overdraft_bytes = 0
         self.is_far_above_maxmemory = False
         self._evicted_count_at_limit_change = self._budget.evicted_count
         self._update_core_budget()
@@ -154,7 +155,8 @@ class MemoryLimit:
 
     def allow_overdraft(self) -> None:
         """Allow the current excess, up to the ceiling, so that the chore can evict it."""
-        used_bytes, data_bytes = self._budget.used_bytes, self.data_limit_bytes
+        used_bytes = self._budget.used_bytes
+        data_bytes = self.data_limit_bytes
         ceiling_bytes = used_bytes + self._eviction_headroom_bytes
         # The ceiling only falls, unless the overdraft is new or the limit has risen above it.
         if not (

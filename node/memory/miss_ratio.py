@@ -55,7 +55,8 @@ class MissRatioEstimator:
 
     def reset_counts(self) -> None:
         """Reset the counters, but keep the recency order of the sampled keys."""
-        self._reads = self._misses = 0.0
+        self._reads = 0.0
+        self._misses = 0.0
         self._lru_misses = [0.0] * len(MEMORY_SIZE_MULTIPLES)
         self._last_hits_and_misses = self._hits_and_misses()
         self._last_counted_ms = self._context.clock.monotonic_ms
@@ -69,7 +70,8 @@ class MissRatioEstimator:
 
     def check(self) -> None:
         """Count the reads since the last check, and adapt the sample to the size of the data."""
-        keyspace, sample = self._context.keyspace, self._reuse_sample
+        keyspace = self._context.keyspace
+        sample = self._reuse_sample
         if sample is None:
             return
         if not sample.sampling_hash_threshold:
@@ -81,18 +83,21 @@ class MissRatioEstimator:
             self._misses = decay * self._misses + counted[1] - self._last_hits_and_misses[1]
             pairs = zip(self._lru_misses, sample.take_misses(), strict=True)
             self._lru_misses = [decay * old + new for old, new in pairs]
-            self._last_hits_and_misses, self._last_counted_ms = counted, now_ms
+            self._last_hits_and_misses = counted
+            self._last_counted_ms = now_ms
         budget = keyspace.budget
         if budget.used_bytes > keyspace.extension_metadata_bytes and (
             count := keyspace.key_count()
         ):
             data_bytes = budget.used_bytes - keyspace.extension_metadata_bytes
             if budget.is_limited:
-                capacity_bytes = span_bytes = max(
+                capacity_bytes = max(
                     data_bytes, budget.limit_bytes - keyspace.extension_metadata_bytes
                 )
+                span_bytes = capacity_bytes
             else:
-                capacity_bytes, span_bytes = data_bytes, max(data_bytes, _MIN_ASSUMED_DATASET_BYTES)
+                capacity_bytes = data_bytes
+                span_bytes = max(data_bytes, _MIN_ASSUMED_DATASET_BYTES)
             sample.fit_sampling_rate(
                 capacity_bytes, data_bytes / count, MEMORY_SIZE_MULTIPLES[-1] * span_bytes
             )
@@ -107,7 +112,8 @@ class MissRatioEstimator:
         ):
             return None
         lru = [min(1.0, misses / self._reads) for misses in self._lru_misses]
-        real, lru_now = self._misses / self._reads, lru[MEMORY_SIZE_MULTIPLES.index(1)]
+        real = self._misses / self._reads
+        lru_now = lru[MEMORY_SIZE_MULTIPLES.index(1)]
         ratios = [min(1.0, each * real / lru_now) if lru_now else max(each, real) for each in lru]
         if real > lru_now > lru[-1]:
             # A policy that is worse than exact LRU has no extra misses once all keys fit.

@@ -61,8 +61,11 @@ class AutoMaxmemory:
     """Resolves `maxmemory auto`. Its hook must run before the other `maxmemory` hooks."""
 
     def __init__(self, context: NodeContext, process: Process) -> None:
-        self._config, self._log, self._process = context.config, context.log, process
-        self._clock, self._next_cgroup_read_ms = context.clock, 0
+        self._config = context.config
+        self._log = context.log
+        self._process = process
+        self._clock = context.clock
+        self._next_cgroup_read_ms = 0
         self._config.on_change("maxmemory", self._resolve_auto)
         if reason := self._resolve_auto():
             self._log.warning(f"maxmemory auto: {reason}. There is no limit for now.")
@@ -118,7 +121,8 @@ class ResidentMemory:
         #: The lowest amount of unaccounted memory since the last trim.
         self._min_unaccounted_bytes = 0
         #: Whether garbage was pending during the last trim, and when to retry regardless.
-        self._was_freeing_at_last_trim, self._next_trim_retry_ms = False, 0
+        self._was_freeing_at_last_trim = False
+        self._next_trim_retry_ms = 0
         #: Recent (time, unaccounted bytes) samples.
         self._recent_unaccounted_samples: deque[tuple[int, int]] = deque()
         #: Since when the process has been far above the limit, or None if it isn't.
@@ -213,7 +217,8 @@ class ResidentMemory:
             is_comparable and sustained_bytes > max_bytes and not keyspace.is_replica
         )
         if not (eviction_cannot_help and self._is_far_above_limit(resident_bytes)):
-            self._far_above_limit_since_ms = self._rss_and_data_at_last_rejection = None
+            self._far_above_limit_since_ms = None
+            self._rss_and_data_at_last_rejection = None
         elif self._far_above_limit_since_ms is None:
             self._far_above_limit_since_ms = now_ms
         is_sustained = (

@@ -32,12 +32,16 @@ _LN2: Final = 0.693147180559945
 _LN2_SQUARED: Final = 0.480453013918201
 #: Option flags, as stored in snapshots: the size isn't a power of two, hashes are 64-bit, and the
 #: filter is non-scaling.
-_OPTION_NOT_POWER_OF_TWO, _OPTION_64_BIT_HASHES, _OPTION_NON_SCALING = 1, 4, 8
+_OPTION_NOT_POWER_OF_TWO = 1
+_OPTION_64_BIT_HASHES = 4
+_OPTION_NON_SCALING = 8
 _KNOWN_OPTIONS_MASK: Final = 15
 #: Overhead per filter and per layer, as reported by Redis.
-_REDIS_FILTER_OVERHEAD_BYTES, _REDIS_LAYER_OVERHEAD_BYTES = 32, 64
+_REDIS_FILTER_OVERHEAD_BYTES = 32
+_REDIS_LAYER_OVERHEAD_BYTES = 64
 #: Overhead of the corresponding Python objects.
-_FILTER_OBJECT_BYTES, _LAYER_OBJECT_BYTES = 200, 340
+_FILTER_OBJECT_BYTES = 200
+_LAYER_OBJECT_BYTES = 340
 #: The largest count that fits in a reply or a snapshot.
 _ITEM_COUNT_MAX: Final = (1 << 63) - 1
 _CAPACITY_MAX: Final = 1 << 30
@@ -66,7 +70,10 @@ class BloomLayer:
     )
 
     def __init__(self, capacity: int, error_rate: float) -> None:
-        self.capacity, self.error_rate, self.count, self.bit_count_log2 = capacity, error_rate, 0, 0
+        self.capacity = capacity
+        self.error_rate = error_rate
+        self.count = 0
+        self.bit_count_log2 = 0
         self.bits_per_item = -log(error_rate) / _LN2_SQUARED
         self.allocated_bit_count = -(-max(int(capacity * self.bits_per_item), 1) // 64) * 64
         #: The number of bits in use.
@@ -130,7 +137,8 @@ class Bloom(Value, name="MBbloom--", version=4):
         *,
         is_non_scaling: bool = False,
     ) -> None:
-        self.count, self.expansion = 0, expansion
+        self.count = 0
+        self.expansion = expansion
         self.option_flags = (
             _OPTION_NOT_POWER_OF_TWO
             | _OPTION_64_BIT_HASHES
@@ -188,12 +196,18 @@ class Bloom(Value, name="MBbloom--", version=4):
     def load(cls, parts: SavedParts, version: int) -> "Bloom":
         if not 2 <= version <= 4:
             raise ValueError("an unknown version of the format")
-        count, layer_count, options = parts.uint64(), parts.integer(), parts.integer()
+        count = parts.uint64()
+        layer_count = parts.integer()
+        options = parts.integer()
         expansion = parts.integer() if version == 4 else 2
         layers = []
         for _ in range(layer_count):
-            capacity, error_rate, hashes = parts.integer(), parts.double(), parts.integer()
-            bits_per_item, bits, exponent = parts.double(), parts.integer(), parts.integer()
+            capacity = parts.integer()
+            error_rate = parts.double()
+            hashes = parts.integer()
+            bits_per_item = parts.double()
+            bits = parts.integer()
+            exponent = parts.integer()
             field = parts.buffer()
             # Older versions wrote extra bytes, or recorded too few bits.
             numbers = (hashes, bits_per_item, len(field) * 8, exponent)
@@ -267,9 +281,11 @@ def reserve(key: Key[Bloom], error_rate: bytes, capacity: bytes, *options: bytes
     """Creates a Bloom filter."""
     if len(options) > 3:
         raise wrong_arity("bf.reserve")
-    rate, size = _parse_error_rate(error_rate), _parse_capacity(capacity)
+    rate = _parse_error_rate(error_rate)
+    size = _parse_capacity(capacity)
     upper_options = [each.upper() for each in options]
-    is_non_scaling, expansion = b"NONSCALING" in upper_options, 2
+    is_non_scaling = b"NONSCALING" in upper_options
+    expansion = 2
     if b"EXPANSION" in upper_options:
         position = upper_options.index(b"EXPANSION") + 1
         if position == len(upper_options):
@@ -281,7 +297,8 @@ def reserve(key: Key[Bloom], error_rate: bytes, capacity: bytes, *options: bytes
             raise Error("Nonscaling filters cannot expand", code="")
         if not 0 <= number <= _EXPANSION_MAX:
             raise Error(f"expansion must be in the range [0, {_EXPANSION_MAX}]")
-        expansion, is_non_scaling = number, is_non_scaling or not number
+        expansion = number
+        is_non_scaling = is_non_scaling or not number
     if key.value is not None:
         raise Error("item exists")
     key.value = Bloom(size, rate, expansion, is_non_scaling=is_non_scaling)
@@ -296,11 +313,16 @@ def reserve(key: Key[Bloom], error_rate: bytes, capacity: bytes, *options: bytes
 )
 def insert(key: Key[Bloom], *args: bytes) -> list[bool | Error]:
     """Adds items to a Bloom filter, creating it with the given options if necessary."""
-    capacity, rate, expansion, is_non_scaling, creates = 100, 0.01, 2, False, True
+    capacity = 100
+    rate = 0.01
+    expansion = 2
+    is_non_scaling = False
+    creates = True
     position = 0
     # Like Redis, identify options by their first letters only.
     while position < len(args) and args[position][:1].upper() != b"I":
-        name, position = args[position].upper(), position + 1
+        name = args[position].upper()
+        position = position + 1
         if name[:1] == b"N":
             creates = creates and name[2:3] != b"C"
             is_non_scaling = is_non_scaling or name[2:3] != b"C"
@@ -309,7 +331,8 @@ def insert(key: Key[Bloom], *args: bytes) -> list[bool | Error]:
             raise Error("Unknown argument received", code="")
         if position == len(args):
             raise wrong_arity("bf.insert")
-        arg, position = args[position], position + 1
+        arg = args[position]
+        position = position + 1
         if name[:1] == b"C":
             capacity = _parse_capacity(arg, Error("Bad capacity", code=""))
         elif name[:2] == b"ER":

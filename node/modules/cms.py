@@ -41,7 +41,9 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
     __slots__ = ("counters", "depth", "total_count", "width")
 
     def __init__(self, width: int, depth: int) -> None:
-        self.width, self.depth, self.total_count = width, depth, 0
+        self.width = width
+        self.depth = depth
+        self.total_count = 0
         check_memory(4 * width * depth)
         self.counters = array("I", [0]) * (width * depth)
 
@@ -52,7 +54,8 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
 
     def add(self, item: bytes, amount: int) -> int:
         """Increase an item's count and return the new estimate."""
-        counters, indexes = self.counters, self.counter_indexes(item)
+        counters = self.counters
+        indexes = self.counter_indexes(item)
         for index in indexes:
             count = counters[index] + amount & _COUNTER_MAX
             counters[index] = count if count >= amount else _COUNTER_MAX
@@ -78,7 +81,10 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
         if version or len(counters) != width * depth:
             raise ValueError("a sketch with inconsistent parameters")
         self = cls.__new__(cls)
-        self.width, self.depth, self.total_count, self.counters = width, depth, total, counters
+        self.width = width
+        self.depth = depth
+        self.total_count = total
+        self.counters = counters
         return self
 
     def estimate_bytes(self, samples: int) -> int:
@@ -118,7 +124,8 @@ def create_by_probability(key: Key[CountMinSketch], error: bytes, probability: b
     """Creates a Count-Min sketch for the given error rate and error probability."""
     if key.exists:
         raise _error("key already exists")
-    share, chance = parse_float(error), parse_float(probability)
+    share = parse_float(error)
+    chance = parse_float(probability)
     if share is None or not 0 < share < 1:
         raise _error("invalid overestimation value")
     if chance is None or not 0 < chance < 1:
@@ -206,7 +213,8 @@ def merge(key: Key[CountMinSketch], number: bytes, *args: bytes) -> Status:
     total = sum(
         source.total_count * weight for source, weight in zip(sources, weights, strict=True)
     )
-    target.counters, target.total_count = _weighted_sum(sources, weights), total
+    target.counters = _weighted_sum(sources, weights)
+    target.total_count = total
     return OK
 
 

@@ -33,16 +33,20 @@ _BUCKETS_MAX: Final = (1 << 56) - 1
 _CAPACITY_MAX: Final = 1 << 30
 _LAYERS_MAX: Final = 32
 #: Overhead per filter and per layer, as reported by Redis.
-_REDIS_FILTER_OVERHEAD_BYTES, _REDIS_LAYER_OVERHEAD_BYTES = 40, 16
+_REDIS_FILTER_OVERHEAD_BYTES = 40
+_REDIS_LAYER_OVERHEAD_BYTES = 16
 #: Overhead of the corresponding Python objects.
-_FILTER_OBJECT_BYTES, _LAYER_OBJECT_BYTES = 260, 72
+_FILTER_OBJECT_BYTES = 260
+_LAYER_OBJECT_BYTES = 72
 #: Commands can't add or delete this many items, so a loaded count can never double and overflow.
 _ITEM_COUNT_MAX: Final = 1 << 62
 _SCANDUMP_CHUNK_BYTES: Final = 16 * 1024 * 1024
 _SCANDUMP_HEADER_STRUCT: Final = Struct("<QQQQHHH")
 _NOT_FOUND: Final = Error("not found")
 #: Return values of `Cuckoo.add`.
-_RESULT_ADDED, _RESULT_ALREADY_PRESENT, _RESULT_FILTER_FULL = 1, 0, -1
+_RESULT_ADDED = 1
+_RESULT_ALREADY_PRESENT = 0
+_RESULT_FILTER_FULL = -1
 
 
 def _alternate_bucket(fingerprint: int, index: int) -> int:
@@ -79,7 +83,8 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         self.max_iterations = max_iterations
         self.expansion = _round_up_to_power_of_two(expansion)
         self.bucket_count = _round_up_to_power_of_two(capacity // bucket_size) or 1
-        self.count = self.deleted_count = 0
+        self.count = 0
+        self.deleted_count = 0
         self.layers: list[bytearray] = []
         self._grow()
 
@@ -102,7 +107,8 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         """Return an estimate of how many times an item was added."""
         index = hash64(item, 0)
         fingerprint = index % 255 + 1
-        other, size = _alternate_bucket(fingerprint, index), self.bucket_size
+        other = _alternate_bucket(fingerprint, index)
+        size = self.bucket_size
         return sum(
             layer.count(fingerprint, start, start + size)
             for layer in self.layers
@@ -142,9 +148,11 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
 
         Roll back and return False if no free slot is found within `max_iterations` moves.
         """
-        layer, size = self.layers[-1], self.bucket_size
+        layer = self.layers[-1]
+        size = self.bucket_size
         buckets = len(layer) // size
-        number, victim = index % buckets, 0
+        number = index % buckets
+        victim = 0
         for _ in range(self.max_iterations):
             at = number * size + victim
             layer[at], fingerprint = fingerprint, layer[at]
@@ -181,7 +189,8 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
     def compact(self, *, is_thorough: bool) -> None:
         """Move fingerprints to earlier layers and drop empty trailing layers."""
         for number in range(len(self.layers) - 1, 0, -1):
-            layer, is_empty = self.layers[number], True
+            layer = self.layers[number]
+            is_empty = True
             for at, fingerprint in enumerate(layer):
                 if fingerprint and self._store_in_free_slot(
                     self.layers[:number], fingerprint, at // self.bucket_size
@@ -209,7 +218,8 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         number, *fields = [parts.integer() for _ in range(7)]
         self = cls.from_parameters(number, *fields)
         for _ in range(number):
-            buckets, layer = parts.integer(), parts.buffer()
+            buckets = parts.integer()
+            layer = parts.buffer()
             if not layer or len(layer) != buckets * self.bucket_size:
                 raise ValueError("a layer with the wrong length")
             self.layers.append(layer)
@@ -239,7 +249,9 @@ class Cuckoo(Value, name="MBbloomCF", version=4):
         ):
             raise ValueError("a filter with inconsistent parameters")
         self = cls.__new__(cls)
-        self.bucket_count, self.count, self.deleted_count = buckets, count, deleted
+        self.bucket_count = buckets
+        self.count = count
+        self.deleted_count = deleted
         self.bucket_size = bucket_size
         self.max_iterations = max_iterations
         self.expansion = expansion
@@ -305,7 +317,8 @@ def _get_or_create_filter(
     if cuckoo is None:
         if not creates:
             raise _NOT_FOUND
-        cuckoo = key.value = Cuckoo(capacity)
+        cuckoo = Cuckoo(capacity)
+        key.value = cuckoo
     if len(cuckoo.layers) >= _LAYERS_MAX:
         raise Error("expansions reached", code="Maximum")
     return cuckoo
@@ -313,10 +326,13 @@ def _get_or_create_filter(
 
 def _insert(key: Key[Cuckoo], name: str, args: Sequence[bytes], *, is_unique: bool) -> list[int]:
     """Add items, and return the value of `add` for each."""
-    capacity, creates, index = 1024, True, 0
+    capacity = 1024
+    creates = True
+    index = 0
     # Like Redis, identify options by their first letter only.
     while index < len(args) and args[index][:1].upper() != b"I":
-        letter, index = args[index][:1].upper(), index + 1
+        letter = args[index][:1].upper()
+        index = index + 1
         if letter == b"N":
             creates = False
         elif letter != b"C":
@@ -324,7 +340,8 @@ def _insert(key: Key[Cuckoo], name: str, args: Sequence[bytes], *, is_unique: bo
         elif index == len(args):
             raise wrong_arity(name)
         else:
-            number, index = parse_integer(args[index]), index + 1
+            number = parse_integer(args[index])
+            index = index + 1
             if number is None:
                 raise Error("Bad capacity", code="")
             if not 4 <= number <= _CAPACITY_MAX:

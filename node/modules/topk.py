@@ -38,7 +38,8 @@ _SKETCH_CELL_BYTES: Final = 8
 #: Redis' heap entry: the fingerprint, the item's length, a pointer to it, and the count.
 _HEAP_ENTRY_STRUCT: Final = Struct("<IIQI4x")
 #: Object overhead per list and per entry, excluding the item itself.
-_TOPK_OVERHEAD_BYTES, _ENTRY_OVERHEAD_BYTES = 400, 140
+_TOPK_OVERHEAD_BYTES = 400
+_ENTRY_OVERHEAD_BYTES = 140
 #: The maximum number of rows (about ten is typical). Adding an item updates every row, and blocks
 #: all clients while it does.
 _SKETCH_DEPTH_MAX: Final = 1000
@@ -57,7 +58,9 @@ class HeapEntry:
     __slots__ = ("count", "fingerprint", "item")
 
     def __init__(self, fingerprint: int = 0, item: bytes | None = None, count: int = 0) -> None:
-        self.fingerprint, self.item, self.count = fingerprint, item, count
+        self.fingerprint = fingerprint
+        self.item = item
+        self.count = count
 
 
 #: A shared placeholder for free heap positions. It is never modified.
@@ -74,21 +77,27 @@ class TopK(Value, name="TopK-TYPE"):
     __slots__ = ("counts", "decay", "depth", "fingerprints", "heap", "heap_entries_bytes", "width")
 
     def __init__(self, size: int, width: int = 8, depth: int = 7, decay: float = 0.9) -> None:
-        self.width, self.depth, self.decay = width, depth, decay
+        self.width = width
+        self.depth = depth
+        self.decay = decay
         check_memory(_SKETCH_CELL_BYTES * width * depth + _HEAP_ENTRY_STRUCT.size * size)
         self.fingerprints, self.counts = (array("I", [0]) * (width * depth) for _ in range(2))
-        self.heap, self.heap_entries_bytes = [_EMPTY_ENTRY] * size, 0
+        self.heap = [_EMPTY_ENTRY] * size
+        self.heap_entries_bytes = 0
 
     def add(self, item: bytes, amount: int) -> bytes | None:
         """Increase an item's count and return the item it expelled from the list, if any."""
-        fingerprint, highest, lowest = hash32(item, _FINGERPRINT_SEED), 0, self.heap[0].count
+        fingerprint = hash32(item, _FINGERPRINT_SEED)
+        highest = 0
+        lowest = self.heap[0].count
         for row in range(self.depth):
             index = row * self.width + hash32(item, row) % self.width
             if self.counts[index] and self.fingerprints[index] != fingerprint:
                 remaining = self._decay_counter(index, item, amount)
                 if not remaining:
                     continue
-                self.fingerprints[index], self.counts[index] = fingerprint, remaining
+                self.fingerprints[index] = fingerprint
+                self.counts[index] = remaining
             else:
                 self.fingerprints[index] = fingerprint
                 self.counts[index] = self.counts[index] + amount & _UINT32_MAX
@@ -100,7 +109,8 @@ class TopK(Value, name="TopK-TYPE"):
             existing.count = highest
             self._sift_down(index)
             return None
-        expelled, self.heap[0] = self.heap[0], HeapEntry(fingerprint, item, highest)
+        expelled = self.heap[0]
+        self.heap[0] = HeapEntry(fingerprint, item, highest)
         self.heap_entries_bytes += _entry_size_bytes(self.heap[0]) - _entry_size_bytes(expelled)
         self._sift_down(0)
         return expelled.item
@@ -110,7 +120,8 @@ class TopK(Value, name="TopK-TYPE"):
 
         Each unit of the amount is one attempt, which succeeds with probability `decay ** count`.
         """
-        count, remaining = self.counts[index], amount
+        count = self.counts[index]
+        remaining = amount
         while remaining > 0:
             chance = self.decay**count
             if chance < _NEGLIGIBLE_PROBABILITY:
@@ -138,8 +149,10 @@ class TopK(Value, name="TopK-TYPE"):
 
     def _sift_down(self, index: int) -> None:
         """Restore the heap order below an entry whose count has increased."""
-        heap, start = self.heap, index
-        entry, size = heap[index], len(heap)
+        heap = self.heap
+        start = index
+        entry = heap[index]
+        size = len(heap)
         while 2 * index + 1 < size:
             child = 2 * index + 1
             if child + 1 < size and heap[child].count > heap[child + 1].count:
@@ -147,7 +160,8 @@ class TopK(Value, name="TopK-TYPE"):
             # As in Redis, the entry only moves below a child with an equal count on the first step.
             if heap[child].count > entry.count - (index != start):
                 break
-            heap[index], index = heap[child], child
+            heap[index] = heap[child]
+            index = child
         heap[index] = entry
 
     def __contains__(self, item: bytes) -> bool:
@@ -165,7 +179,8 @@ class TopK(Value, name="TopK-TYPE"):
         yield from (len(self.heap), self.width, self.depth)
         yield self.decay
         cells = self.fingerprints * 2
-        cells[::2], cells[1::2] = self.fingerprints, self.counts
+        cells[::2] = self.fingerprints
+        cells[1::2] = self.counts
         yield cells.tobytes()
         yield b"".join(
             _HEAP_ENTRY_STRUCT.pack(entry.fingerprint, len(entry.item or b""), 0, entry.count)
@@ -176,8 +191,12 @@ class TopK(Value, name="TopK-TYPE"):
 
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> "TopK":
-        size, width, depth = parts.integer(1), parts.integer(1), parts.integer(1)
-        decay, fingerprints, counts = parts.double(), array("I"), array("I")
+        size = parts.integer(1)
+        width = parts.integer(1)
+        depth = parts.integer(1)
+        decay = parts.double()
+        fingerprints = array("I")
+        counts = array("I")
         for chunk in parts.chunks():
             numbers = array("I", chunk)
             fingerprints += numbers[::2]
@@ -191,8 +210,11 @@ class TopK(Value, name="TopK-TYPE"):
         ):
             raise ValueError("unexpected length")
         self = cls.__new__(cls)
-        self.width, self.depth, self.decay = width, depth, decay
-        self.fingerprints, self.counts = fingerprints, counts
+        self.width = width
+        self.depth = depth
+        self.decay = decay
+        self.fingerprints = fingerprints
+        self.counts = counts
         self.heap = []
         for fingerprint, _, _, count in _HEAP_ENTRY_STRUCT.iter_unpack(entries):
             item = parts.string()[:-1]

@@ -75,7 +75,9 @@ class NoFiles:
         """Return False, because there is no disk."""
         return False
 
-    start_background_save = start_rewrite = reload_aof = save_now
+    start_background_save = save_now
+    start_rewrite = save_now
+    reload_aof = save_now
 
     def stop_saving(self) -> None:
         """Do nothing."""
@@ -94,7 +96,8 @@ class NoFiles:
         """Return 0, because there is no AOF."""
         return 0
 
-    aof_total_appended_bytes = request_fsync = aof_buffer_bytes
+    aof_total_appended_bytes = aof_buffer_bytes
+    request_fsync = aof_buffer_bytes
 
     def save_in_background(self, selection: KeySelection, on_end: SetAsideCallback) -> None:
         """Fail, because there is no disk."""

@@ -64,7 +64,8 @@ class LoadingState:
 
     def record_loaded_key_counts(self, keys_loaded: int, keys_expired: int) -> None:
         """Record the results of a complete snapshot."""
-        self.keys_loaded, self.keys_expired = keys_loaded, keys_expired
+        self.keys_loaded = keys_loaded
+        self.keys_expired = keys_expired
 
     def add_loaded_bytes(self, count_bytes: int) -> None:
         """Add the number of bytes read."""
@@ -72,7 +73,8 @@ class LoadingState:
 
     def end(self) -> None:
         """End loading, whether it succeeded or not."""
-        self.is_active = self.is_async_loading = False
+        self.is_active = False
+        self.is_async_loading = False
         self._context.clock.set_loading(False)
         self._gate.set_check(CheckStep.LOADING, None)
         for listener in self.end_listeners:

@@ -171,7 +171,8 @@ class CommandReplayer:
         self._transaction_queue = None
 
     def _run_queued_transaction(self) -> None:
-        queue, self._transaction_queue = self._transaction_queue, None
+        queue = self._transaction_queue
+        self._transaction_queue = None
         if queue is None:
             raise ReplayError("EXEC without MULTI")
         effects = self._effects

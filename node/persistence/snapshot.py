@@ -110,9 +110,8 @@ class _DatabaseSaver:
         """Create a hidden database to hold flushed keys."""
         database = self._snapshot.keyspace.new_database(self.database_index, Effects())
         database.set_collection_accounting(self.database.tracks_collection_sizes)
-        holder = self._flushed_keys_saver = _DatabaseSaver(
-            self._snapshot, database, self.database_index
-        )
+        holder = _DatabaseSaver(self._snapshot, database, self.database_index)
+        self._flushed_keys_saver = holder
         holder.is_flushed = True
         return holder
 
@@ -134,8 +133,10 @@ class Snapshot:
         large_value_bytes: int = LARGE_VALUE_BYTES,
         selection: KeySelection | None = None,
     ) -> None:
-        self._context, self.keyspace = context, context.keyspace
-        self.layout, self.spool = layout, spool
+        self._context = context
+        self.keyspace = context.keyspace
+        self.layout = layout
+        self.spool = spool
         self.selection = selection
         self._large_value_threshold_bytes = large_value_bytes
         self.database_savers: list[_DatabaseSaver] = []
@@ -147,7 +148,8 @@ class Snapshot:
         self._retained_deleted_value_bytes = 0
         #: The database of the keys at the end of the spool.
         self._selected_db = -1
-        self.keys_total = self.keys_done = 0
+        self.keys_total = 0
+        self.keys_done = 0
         #: The maximum number of bytes per cursor step. Tests lower it.
         self.chunk_bytes = ENCODE_CHUNK_BYTES
         self.is_aborted = False
@@ -284,7 +286,8 @@ class Snapshot:
 
     def _save_next_selected_key(self, saver: _DatabaseSaver, slot: int) -> bool:
         """Save one of a slot's individually selected keys. Return False if none are left."""
-        database, keys = saver.database, self._selected_keys(slot)
+        database = saver.database
+        keys = self._selected_keys(slot)
         key = next(saver.selected_keys_left.setdefault(slot, iter(keys)), None) if keys else None
         if key is not None and database.is_unsaved(key):
             item = key, database.get_even_if_expired(key), database.expiry(key)
@@ -325,7 +328,8 @@ class Snapshot:
             return self._unsaved_large_values[id(value)]
         if self._signature_section is not None:
             self.layout.bump_version_for_value(value)
-        chunks, size_bytes = self.layout.encode_key_chunks(saver.database, item), value_size(value)
+        chunks = self.layout.encode_key_chunks(saver.database, item)
+        size_bytes = value_size(value)
         if size_bytes <= self._large_value_threshold_bytes:
             self.append_encoded_keys(saver.database_index, b"".join(chunks), 1)
             return None
@@ -451,7 +455,8 @@ class Snapshot:
 
     def abort(self) -> None:
         """Stop writing. The caller must keep calling `step` while `has_keys_left` is true."""
-        self.is_aborted, self._signature_section = True, None
+        self.is_aborted = True
+        self._signature_section = None
         self.spool.clear()
         for large in [*self._large_values]:
             self._release_large_value(large)

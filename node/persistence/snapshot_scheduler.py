@@ -28,7 +28,9 @@ class SnapshotScheduler:
     """The snapshots of one node; there is at most one at a time."""
 
     def __init__(self, context: NodeContext, clients: Clients, gate: Gate) -> None:
-        self._context, self._clients, self._gate = context, clients, gate
+        self._context = context
+        self._clients = clients
+        self._gate = gate
         #: Where spools store data that doesn't fit in memory.
         self.spill_to_disk: SpillFunction = no_spill
         #: The snapshot that is iterating over the keys, even if it was aborted.
@@ -42,7 +44,8 @@ class SnapshotScheduler:
             share=_SNAPSHOT_MIN_CPU_SHARE,
         )
         #: When the snapshot started, and the delay per key that `rdb-key-save-delay` sets.
-        self._started_ns = self._key_save_delay_ns = 0
+        self._started_ns = 0
+        self._key_save_delay_ns = 0
         # The readable keys of corrupt files are set aside before loading ends.
         self._ticker = context.timers.add_ticker(
             "snapshot", self.wake, lambda: self.current_snapshot is not None, is_essential=True
@@ -64,10 +67,12 @@ class SnapshotScheduler:
             assert self.current_snapshot.is_aborted or not self.current_snapshot.has_keys_left
             self._step(bool)
         context = self._context
-        snapshot = self.current_snapshot = Snapshot(
+        snapshot = Snapshot(
             context, layout, Spool(self.spill_to_disk), large_value_bytes, selection
         )
-        self._on_step, self._gate.snapshot_postpone_check = on_step, self._block_until_value_saved
+        self.current_snapshot = snapshot
+        self._on_step = on_step
+        self._gate.snapshot_postpone_check = self._block_until_value_saved
         # Like a Redis child process, ignore later changes to the setting.
         self._started_ns = context.timer_ns()
         self._key_save_delay_ns = context.config.rdb_key_save_delay * 1000
@@ -87,7 +92,8 @@ class SnapshotScheduler:
         return 0 if snapshot is None else max(1, snapshot.keys_total - snapshot.keys_done)
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
-        snapshot, on_step = self.current_snapshot, self._on_step
+        snapshot = self.current_snapshot
+        on_step = self._on_step
         if snapshot is None or on_step is None:
             return False
         while (
@@ -95,7 +101,9 @@ class SnapshotScheduler:
         ) and not is_time_up():
             pass
         if not snapshot.has_keys_left:
-            self.current_snapshot = self._on_step = self._gate.snapshot_postpone_check = None
+            self.current_snapshot = None
+            self._on_step = None
+            self._gate.snapshot_postpone_check = None
         on_step()
         return has_more
 
@@ -133,7 +141,8 @@ class SnapshotScheduler:
         If so, the value is saved next, and `resume` is called afterward, possibly during another
         command. The caller must then check again. Only declared keys are considered.
         """
-        snapshot, keyspace = self.current_snapshot, self._context.keyspace
+        snapshot = self.current_snapshot
+        keyspace = self._context.keyspace
         if snapshot is None:
             return False
         for command, args in requests:

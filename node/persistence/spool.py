@@ -37,7 +37,8 @@ class Spool:
         self._memory_limit_bytes = memory_limit_bytes
         self._sections = deque([SpoolSection()])
         #: The total size of the spool, and the size of the blocks in memory.
-        self.size_bytes = self.memory_bytes = 0
+        self.size_bytes = 0
+        self.memory_bytes = 0
         self.peak_bytes = 0
 
     @property
@@ -59,7 +60,8 @@ class Spool:
 
     def add_shared(self, data: bytes) -> None:
         """Append data that is in memory anyway. It isn't copied, spilled or in `memory_bytes`."""
-        section, view = self._sections[-1], memoryview(data)
+        section = self._sections[-1]
+        view = memoryview(data)
         self._join_chunks_into_block(section)
         for start in range(0, len(data), MEMORY_LIMIT_BYTES):
             section.blocks.append(view[start : start + MEMORY_LIMIT_BYTES].tobytes)
@@ -68,7 +70,8 @@ class Spool:
 
     def _join_chunks_into_block(self, section: SpoolSection, *, may_spill: bool = True) -> None:
         block = b"".join(section.unjoined_chunks)
-        section.unjoined_chunks, section.unjoined_bytes = [], 0
+        section.unjoined_chunks = []
+        section.unjoined_bytes = 0
         is_full = may_spill and self.memory_bytes + len(block) > self._memory_limit_bytes
         if block and is_full and (read := self._spill(block)):
             section.blocks.append(read)
@@ -91,7 +94,8 @@ class Spool:
     def clear(self) -> None:
         """Drop everything."""
         self._sections = deque([SpoolSection()])
-        self.size_bytes = self.memory_bytes = 0
+        self.size_bytes = 0
+        self.memory_bytes = 0
 
     def has_ready_bytes(self, size_bytes: int) -> bool:
         """Return whether at least `size_bytes` can be taken."""

@@ -123,8 +123,10 @@ class HistoryReader:
     def on_snapshot(self, metadata: Mapping[bytes, bytes]) -> None:
         """Start over with the metadata of a snapshot."""
         record = history_in_snapshot(metadata)
-        self.record, self.has_stored_history = record or HistoryRecord(), record is not None
-        self.command_bytes_after_record, self._has_standalone_position = 0, False
+        self.record = record or HistoryRecord()
+        self.has_stored_history = record is not None
+        self.command_bytes_after_record = 0
+        self._has_standalone_position = False
         self._tail_start = b""
         if record is None and (position := position_from_rdb_aux_fields(metadata)) is not None:
             self._advance_to_position(position)
@@ -161,7 +163,8 @@ class HistoryReader:
     def _on_annotation_line(self, line: bytes) -> None:
         if line.startswith(_HISTORY_LINE_PREFIX):
             record = parse_history_record(line.removeprefix(_HISTORY_LINE_PREFIX))
-            self._has_standalone_position, self._tail_start = False, b""
+            self._has_standalone_position = False
+            self._tail_start = b""
             # After a corrupt line, the writes that follow can't be attributed to any branch.
             self.record = record or HistoryRecord()
             self.has_stored_history = True
@@ -179,7 +182,8 @@ class HistoryReader:
 
     def _advance_to_position(self, position: StreamPosition) -> None:
         """Derive the history from a position, as written by durable and standalone nodes."""
-        lineage, branch = self.record.lineage, branch_id_of(position.replication_id)
+        lineage = self.record.lineage
+        branch = branch_id_of(position.replication_id)
         if last_tip(lineage).branch_id != branch:
             self._has_standalone_position = self.has_stored_history
             # A standalone server may restart its offsets, and an equal one would hide its writes.

@@ -69,9 +69,11 @@ class NodePlannerHost:
         #: Called with the resolved addresses of all host names, and an error message for failed
         #: lookups.
         self.on_seeds_resolved: Callable[[list[Address], str], None] | None = None
-        self.executed_step_count = self.reassigned_slot_count = 0
+        self.executed_step_count = 0
+        self.reassigned_slot_count = 0
         self._pending_dns_lookup_count = 0
-        self._memory_used_bytes = self._memory_limit_bytes = 0
+        self._memory_used_bytes = 0
+        self._memory_limit_bytes = 0
         self._last_step: Step | None = None
         self._step_error = ""
 
@@ -82,10 +84,13 @@ class NodePlannerHost:
     # --- the state -------------------------------------------------------------------------------
 
     def local_status(self) -> LocalStatus:
-        config, state, shard = self._context.config, self._gossip_state, self._cluster.durable_shard
+        config = self._context.config
+        state = self._gossip_state
+        shard = self._cluster.durable_shard
         self._measure_memory()
         machine = config.cluster_machine or config.host_name
-        key_count, members = self._cluster.total_key_count(), self._cluster.shard_members
+        key_count = self._cluster.total_key_count()
+        members = self._cluster.shard_members
         set_aside = self._persistence.set_aside_files.paths()
         # A handover needs a majority, which may only return once the planner replaces a lost voter.
         has_handover = state.myself.is_primary and state.slot_record.has_handover
@@ -125,7 +130,8 @@ class NodePlannerHost:
         return LocalStatus(self._loading.is_active, self._shutdown.is_in_progress, report)
 
     def _is_in_sync(self) -> bool:
-        state, replication = self._gossip_state, self._replication
+        state = self._gossip_state
+        replication = self._replication
         if self._cluster.durable_shard.is_durable_mode_on:
             return self._cluster.durable_shard.not_ready_reason() is None
         if state.myself.is_primary:
@@ -156,9 +162,11 @@ class NodePlannerHost:
         return (replication.lineage.branch_tips if is_following else history)[-1:]
 
     def _measure_memory(self) -> None:
-        config, compression = self._context.config, self._context.compression
+        config = self._context.config
+        compression = self._context.compression
         if config.maxmemory_policy.startswith("allkeys") or not config.maxmemory:
-            self._memory_used_bytes = self._memory_limit_bytes = 0
+            self._memory_used_bytes = 0
+            self._memory_limit_bytes = 0
             return
         _, _, saved_bytes = compression.codec.usage_stats()
         used_bytes = max(0, self._context.keyspace.budget.used_bytes + saved_bytes)
@@ -167,10 +175,12 @@ class NodePlannerHost:
             limit_bytes - self._memory_limit_bytes
         )
         if change_bytes > config.maxmemory // _MEMORY_REPORT_THRESHOLD_DIVISOR:
-            self._memory_used_bytes, self._memory_limit_bytes = used_bytes, limit_bytes
+            self._memory_used_bytes = used_bytes
+            self._memory_limit_bytes = limit_bytes
 
     def peers(self) -> tuple[Peer, ...]:
-        state, clock = self._gossip_state, self._context.clock
+        state = self._gossip_state
+        clock = self._context.clock
         latest = clock.monotonic_ms - self._context.config.cluster_node_timeout
         # A node that refuses connections is flagged immediately, but it may only be restarting.
         silent_ids = {
@@ -183,7 +193,8 @@ class NodePlannerHost:
         if state.myself.replica_of in silent_ids:
             # The bus only records the offsets of other nodes. If each of two replicas used 0 for
             # its own offset, both would wait for the other to take over.
-            offset, my_id = self._cluster.replication_offset(), self.node_id
+            offset = self._cluster.replication_offset()
+            my_id = self.node_id
             peers = [
                 p._replace(replication_offset=offset) if p.node_id == my_id else p for p in peers
             ]
@@ -225,7 +236,8 @@ class NodePlannerHost:
     def resolve_seeds(self) -> None:
         if self._pending_dns_lookup_count:
             return
-        seeds, own_port = self._context.config.cluster_join, bus_port(self._context.config)
+        seeds = self._context.config.cluster_join
+        own_port = bus_port(self._context.config)
         self._pending_dns_lookup_count = len(seeds)
         addresses: list[Address] = []
         errors: list[str] = []
@@ -283,11 +295,13 @@ class NodePlannerHost:
         )
 
     def execute_step(self, step: Step, reason: str) -> None:
-        log, step_kind = self._context.log, step.kind
+        log = self._context.log
+        step_kind = step.kind
         (log.warning if step_kind in (StepKind.TAKE_OVER, StepKind.REASSIGN_SLOTS) else log.notice)(
             f"Plan: {reason}."
         )
-        self._last_step, self._step_error = step, ""
+        self._last_step = step
+        self._step_error = ""
         self.executed_step_count += 1
         self._context.observers.notify(PlanStepStarted(step_kind.value, reason))
         match step_kind:
@@ -375,7 +389,8 @@ class NodePlannerHost:
             self._migration.start_export(step.slots.ranges(), step.target_node_ids[0])
 
     def last_step_failure(self) -> str:
-        failure, jobs = self._step_error, self._migration.job_log.jobs
+        failure = self._step_error
+        jobs = self._migration.job_log.jobs
         step_kind = None if failure or self._last_step is None else self._last_step.kind
         if step_kind is StepKind.MOVE_SLOTS and jobs:
             failure = jobs[0].error_message

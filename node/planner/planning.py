@@ -54,7 +54,9 @@ class NodePlanning:
         self._planner = self._new_planner()
         self._next_tick_ms = 0
         #: The current reason, when it first appeared, and the last reason that was logged.
-        self._plan_reason, self._plan_reason_since_ms, self._last_logged_reason = "", 0, ""
+        self._plan_reason = ""
+        self._plan_reason_since_ms = 0
+        self._last_logged_reason = ""
         self._logged_warnings: list[str] = []
         for name in _PLANNER_DIRECTIVES:
             context.config.on_change(name, self._on_config_change)
@@ -98,7 +100,8 @@ class NodePlanning:
         self.wake()
 
     def tick(self) -> None:
-        now_ms, planner = self._context.clock.monotonic_ms, self._planner
+        now_ms = self._context.clock.monotonic_ms
+        planner = self._planner
         if now_ms < self._next_tick_ms:
             return
         planner.tick(now_ms)
@@ -129,9 +132,11 @@ class NodePlanning:
         )
 
     def _log_plan(self, now_ms: int) -> None:
-        plan, log = self._displayed_plan(), self._context.log
+        plan = self._displayed_plan()
+        log = self._context.log
         if plan.reason != self._plan_reason:
-            self._plan_reason, self._plan_reason_since_ms = plan.reason, now_ms
+            self._plan_reason = plan.reason
+            self._plan_reason_since_ms = now_ms
         is_lasting = (
             plan.state is PlanState.DONE
             or now_ms - self._plan_reason_since_ms >= _LOG_WAIT_REASON_AFTER_MS
@@ -147,8 +152,10 @@ class NodePlanning:
                 log.warning(f"Plan: {text}.")
 
     def receive(self, delivery: DeliverPlanMessage) -> None:
-        planner, now_ms = self._planner, self._context.clock.monotonic_ms
-        sender, address = delivery.sender, Address(delivery.ip, delivery.cport)
+        planner = self._planner
+        now_ms = self._context.clock.monotonic_ms
+        sender = delivery.sender
+        address = Address(delivery.ip, delivery.cport)
         try:
             message = decode(delivery.payload)
         except ValueError as failure:
@@ -184,7 +191,8 @@ class NodePlanning:
         self.tick()
 
     def set_node_retired(self, name: str, *, is_retired: bool) -> None:
-        planner, declaration = self._planner, self._planner.declaration
+        planner = self._planner
+        declaration = self._planner.declaration
         if declaration is None:
             raise self._not_joined_error()
         if declaration.shape is None:
@@ -244,7 +252,8 @@ class NodePlanning:
 
         Both clusters keep performing steps, but operators need to see the problem.
         """
-        plan, split = self._planner.plan, self.split_cluster_evidence()
+        plan = self._planner.plan
+        split = self.split_cluster_evidence()
         return plan if split is None else plan._replace(state=PlanState.BLOCKED, reason=split)
 
     def shape_fields(self) -> dict[str, object]:
@@ -258,7 +267,8 @@ class NodePlanning:
         }
 
     def plan_fields(self) -> dict[str, object]:
-        plan, declaration = self._displayed_plan(), self._planner.declaration
+        plan = self._displayed_plan()
+        declaration = self._planner.declaration
         return {
             "state": plan.state.value,
             "reason": plan.reason,

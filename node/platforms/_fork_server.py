@@ -146,7 +146,8 @@ class _ForkServer:
 
 def _run_module_main(request: dict[str, object], files: list[int]) -> object:
     """Run a module's `main` function as `python -m` would."""
-    args, environment = request["words"], request["environment"]
+    args = request["words"]
+    environment = request["environment"]
     assert isinstance(args, list)
     assert isinstance(environment, dict)
     os.chdir(str(request["directory"]))

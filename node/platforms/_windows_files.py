@@ -63,14 +63,23 @@ if sys.platform == "win32":
         function: Callable[..., Any] = prototype((name, ctypes.WinDLL(library)))
         return function
 
-    _HANDLE, _DWORD, _BOOL = wintypes.HANDLE, wintypes.DWORD, wintypes.BOOL
-    _LPCWSTR, _POINTER = wintypes.LPCWSTR, wintypes.LPVOID
+    _HANDLE = wintypes.HANDLE
+    _DWORD = wintypes.DWORD
+    _BOOL = wintypes.BOOL
+    _LPCWSTR = wintypes.LPCWSTR
+    _POINTER = wintypes.LPVOID
     # `_winapi.CreateFile` garbles non-ASCII names in older versions of Python.
     _create_file: Final = _load_win32_function(
         "kernel32",
         "CreateFileW",
         _HANDLE,
-        *(_LPCWSTR, _DWORD, _DWORD, _POINTER, _DWORD, _DWORD, _HANDLE),
+        _LPCWSTR,
+        _DWORD,
+        _DWORD,
+        _POINTER,
+        _DWORD,
+        _DWORD,
+        _HANDLE,
     )
     _reopen: Final = _load_win32_function(
         "kernel32", "ReOpenFile", _HANDLE, _HANDLE, _DWORD, _DWORD, _DWORD
@@ -88,7 +97,10 @@ if sys.platform == "win32":
         "advapi32",
         "ConvertStringSecurityDescriptorToSecurityDescriptorW",
         _BOOL,
-        *(_LPCWSTR, _DWORD, _POINTER, _POINTER),
+        _LPCWSTR,
+        _DWORD,
+        _POINTER,
+        _POINTER,
     )
     _get_security: Final = _load_win32_function(
         "advapi32", "GetFileSecurityW", _BOOL, _LPCWSTR, _DWORD, _POINTER, _DWORD, _POINTER
@@ -102,17 +114,20 @@ if sys.platform == "win32":
 
     def _retry_while_busy(action: Callable[[], T], path: StrPath, *busy_codes: int) -> T:
         """Call `action`, retrying while the file is in use. Errors get the usual POSIX texts."""
-        waited_s, pause_s = 0.0, 0.001
+        waited_s = 0.0
+        pause_s = 0.001
         while True:
             try:
                 return action()
             except OSError as failure:
-                code, number = failure.winerror, failure.errno or errno.EIO
+                code = failure.winerror
+                number = failure.errno or errno.EIO
             if code == _ACCESS_DENIED and os.path.isdir(path):
                 number = errno.EISDIR
             elif code in busy_codes and waited_s < _BUSY_FILE_TIMEOUT_S:
                 time.sleep(pause_s)
-                waited_s, pause_s = waited_s + pause_s, min(2 * pause_s, 0.05)
+                waited_s = waited_s + pause_s
+                pause_s = min(2 * pause_s, 0.05)
                 continue
             is_in_use = code == _SHARING_VIOLATION
             text = "The file is in use by another program" if is_in_use else os.strerror(number)

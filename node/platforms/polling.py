@@ -114,7 +114,8 @@ if sys.platform == "win32":
         def _select(self, timeout_ms: int) -> Events:
             self._sets = self._sets or [self._build_fd_set(READABLE), self._build_fd_set(WRITABLE)]
             # Winsock reduces the sets to the ready sockets, so it gets copies.
-            readable, writable = self._sets[0][:], self._sets[1][:]
+            readable = self._sets[0][:]
+            writable = self._sets[1][:]
             count = sockets.winsock.select(
                 0,
                 ctypes.c_void_p(readable.buffer_info()[0]),
@@ -162,9 +163,8 @@ class PortablePoller:
         events = self._poll.poll(timeout_s * 1000)
         if len(events) > _EVENTS_PER_POLL_MAX:
             # The order is always the same, so the last sockets would never be served.
-            first = self._event_fairness_offset = (
-                self._event_fairness_offset + _EVENTS_PER_POLL_MAX
-            ) % len(events)
+            first = (self._event_fairness_offset + _EVENTS_PER_POLL_MAX) % len(events)
+            self._event_fairness_offset = first
             return events[first:] + events[:first]
         return events
 
@@ -195,7 +195,8 @@ class PortablePoller:
         if self._poll.poll(0):
             await trio.lowlevel.checkpoint()
             return
-        self._wakeup_event = wakeup_event = trio.Event()
+        wakeup_event = trio.Event()
+        self._wakeup_event = wakeup_event
         # An empty poller, such as that of an unused TLS port, doesn't need a thread.
         if self._masks:
             self._start_thread(wakeup_event)

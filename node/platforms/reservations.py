@@ -66,7 +66,8 @@ else:
 
     @contextlib.contextmanager
     def _lock_path(path: Path, flags: int) -> Iterator[None]:
-        descriptor, owner = os.open(path, os.O_RDONLY | flags, 0o600), os.getpid()
+        descriptor = os.open(path, os.O_RDONLY | flags, 0o600)
+        owner = os.getpid()
         try:
             files.try_lock(descriptor)
             yield

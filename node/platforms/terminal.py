@@ -44,7 +44,8 @@ if sys.platform == "win32":
         if stream is None or stream is not getattr(sys, f"__{name}__"):
             return
         kernel32 = ctypes.WinDLL("kernel32")
-        handle, mode = wintypes.HANDLE(msvcrt.get_osfhandle(stream.fileno())), wintypes.DWORD()
+        handle = wintypes.HANDLE(msvcrt.get_osfhandle(stream.fileno()))
+        mode = wintypes.DWORD()
         if kernel32.GetConsoleMode(handle, ctypes.byref(mode)):
             if name != "stdin":
                 kernel32.SetConsoleMode(handle, mode.value | _ESCAPE_SEQUENCE_MODE_FLAGS)
@@ -76,7 +77,8 @@ def normalize_standard_streams() -> None:
     """
     for name in ("stdin", "stdout", "stderr"):
         _adapt_windows_stream(name)
-    stdin, stdout = sys.stdin, sys.stdout
+    stdin = sys.stdin
+    stdout = sys.stdout
     if stdin is sys.__stdin__ and isinstance(stdin, io.TextIOWrapper):
         stdin.reconfigure(errors="surrogateescape")
     if stdout is sys.__stdout__ and isinstance(stdout, io.TextIOWrapper):

@@ -43,7 +43,8 @@ class Backlog:
             self._finish_block()
 
     def _finish_block(self) -> None:
-        chunks, self._chunks = self._chunks, []
+        chunks = self._chunks
+        self._chunks = []
         # A large chunk isn't copied, but shared with the output buffers of the replicas.
         large = [chunks.pop()] if len(chunks[-1]) >= _BLOCK_BYTES else []
         self._blocks += [b"".join(chunks), *large] if chunks else large
@@ -56,7 +57,8 @@ class Backlog:
         self._trim()
 
     def _trim(self) -> None:
-        blocks, first_offset = self._blocks, self.first_offset
+        blocks = self._blocks
+        first_offset = self.first_offset
         while blocks and self._stored_offset + len(blocks[0]) <= first_offset:
             self._stored_offset += len(blocks.popleft())
         if blocks and len(blocks[0]) > self.capacity_bytes:

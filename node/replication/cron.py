@@ -47,7 +47,8 @@ class ReplicationCron:
             self._enforce_replica_limits(replica, now_ms)
 
     def _next_ping_ms(self) -> int:
-        replicas, timers = self._replication.replicas, self._context.timers
+        replicas = self._replication.replicas
+        timers = self._context.timers
         if not replicas:
             return NEVER_MS
         if not all(each.is_online for each in replicas):
@@ -81,7 +82,8 @@ class ReplicationCron:
 
     def _enforce_replica_limits(self, replica: ConnectedReplica, now_ms: int) -> None:
         """Disconnect a replica that has timed out, or exceeds its output limit."""
-        log, silence_ms = self._context.log, replica.idle_ms(now_ms)
+        log = self._context.log
+        silence_ms = replica.idle_ms(now_ms)
         has_timed_out = silence_ms > self._context.config.repl_timeout * 1000
         if self._context.timers.is_idle and not has_timed_out:
             return

@@ -41,7 +41,8 @@ class Failover:
 
     def begin(self, target: tuple[str, int] | None, timeout_ms: int, is_forced: bool) -> None:
         """Pause writes and wait for a replica to catch up."""
-        self._target, self._is_forced = target, is_forced
+        self._target = target
+        self._is_forced = is_forced
         self._deadline_ms = self._context.clock.unfrozen_now_ms + timeout_ms if timeout_ms else None
         self.state = FailoverState.WAITING_FOR_SYNC
         self._ticker.update()

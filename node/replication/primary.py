@@ -85,7 +85,8 @@ class ConnectedReplica(ClientFeature):
         #: The answer to `REPLCONF GETACK ONDISK`, which a replica without an AOF gives as well.
         self.on_disk_offset = -1
         #: The offsets at which `request_ack_once` last asked for each kind of acknowledgment.
-        self.ack_requested_offset = self.disk_ack_requested_offset = -1
+        self.ack_requested_offset = -1
+        self.disk_ack_requested_offset = -1
         self.last_ack_ms = 0
         self.waiting_for_snapshot_since_ms = 0
         #: The offset at which the replica's snapshot started, and from which streaming will resume.
@@ -181,7 +182,8 @@ class ConnectedReplica(ClientFeature):
 
     def resume_stream(self, offset: int, missing: list[bytes]) -> None:
         """Start streaming after `offset`, beginning with the `missing` chunks of the backlog."""
-        self.state, self.stream_start_offset = ReplicaState.ONLINE, offset
+        self.state = ReplicaState.ONLINE
+        self.stream_start_offset = offset
         if sum(map(len, missing)) <= _SPOOL_OUTPUT_ABOVE_BYTES:
             self.session.push(b"".join(missing))
         else:
@@ -258,7 +260,8 @@ class ConnectedReplica(ClientFeature):
         step_bytes = min(
             _SPOOLED_SEND_MIN_BYTES + self._newly_spooled_bytes, _SPOOL_OUTPUT_ABOVE_BYTES
         )
-        remaining_bytes, self._newly_spooled_bytes = max(0, spool.size_bytes - step_bytes), 0
+        remaining_bytes = max(0, spool.size_bytes - step_bytes)
+        self._newly_spooled_bytes = 0
         while spool.size_bytes > remaining_bytes:
             self.session.push(spool.take_block())
         self.session.spooled_replication_bytes = spool.size_bytes

@@ -20,8 +20,11 @@ _DEPOSED_PRIMARY_ERROR: Final = CommandError(
     b"CLUSTERDOWN This node is not the primary of its durable shard"
 )
 _DIRECTIVES: Final = (
-    *("replica-read-only", "replica-serve-stale-data", "replica-ignore-maxmemory"),
-    *("min-replicas-to-write", "min-replicas-max-lag"),
+    "replica-read-only",
+    "replica-serve-stale-data",
+    "replica-ignore-maxmemory",
+    "min-replicas-to-write",
+    "min-replicas-max-lag",
 )
 
 
@@ -65,7 +68,9 @@ class ReplicationChecks:
 
     def update_gate_checks(self) -> None:
         """Update the checks after a change of the role, the configuration or the link."""
-        gate, is_replica, config = self._gate, self._replication.is_replica, self._context.config
+        gate = self._gate
+        is_replica = self._replication.is_replica
+        config = self._context.config
         needs_write_check = is_replica or config.min_replicas_to_write > 0
         gate.set_check(
             CheckStep.REPLICATION,
@@ -88,7 +93,8 @@ class ReplicationChecks:
         self._gate.accepts_writes_until_ms = self._write_deadline_ms()
 
     def _write_deadline_ms(self) -> int:
-        replication, config = self._replication, self._context.config
+        replication = self._replication
+        config = self._context.config
         if replication.is_replica:
             # A cluster node can become a durable member, which is read-only, at any time.
             is_read_only = config.replica_read_only or config.cluster_enabled
@@ -115,7 +121,8 @@ class ReplicationChecks:
 
     def write_denied_error(self, session: Session) -> CommandError | None:
         """Return an error if this client must not write, otherwise None."""
-        replication, config = self._replication, self._context.config
+        replication = self._replication
+        config = self._context.config
         if replication.is_replica:
             # Durable replicas are always read-only: any of them can be elected, so equal log
             # positions must imply equal data.

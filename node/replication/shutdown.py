@@ -100,7 +100,8 @@ class Shutdown:
         #: False if a MIGRATE was running at `_required_replica_offset`. It deletes its keys in
         #: spite of the pause.
         self._is_required_offset_final = True
-        self._redirect_grace_deadline_ms = self._stop_permission_deadline_ms = 0
+        self._redirect_grace_deadline_ms = 0
+        self._stop_permission_deadline_ms = 0
         #: The cluster, or None if cluster mode is disabled.
         self.cluster_hooks: ClusterShutdownHooks | None = None
         self._blocked_sessions: list[Session] = []
@@ -125,7 +126,8 @@ class Shutdown:
         """
         if self.is_in_progress and not options.skips_waiting_for_replicas:
             return False
-        self._options, cluster = options, self.cluster_hooks
+        self._options = options
+        cluster = self.cluster_hooks
         timeout_ms = self._context.config.shutdown_timeout * 1000
         self._required_replica_offset = self._replication.offset
         needs_replicas = options.with_failover or self._request_holds.are_keys_locked
@@ -171,7 +173,8 @@ class Shutdown:
             self._undo_and_fail_waiting_clients()
 
     def _must_wait(self) -> bool:
-        cluster, now_ms = self.cluster_hooks, self._context.clock.unfrozen_now_ms
+        cluster = self.cluster_hooks
+        now_ms = self._context.clock.unfrozen_now_ms
         if (
             self._are_writes_paused
             and not self._is_required_offset_final
@@ -209,7 +212,8 @@ class Shutdown:
             # Advance the offset, so that only acknowledgments sent from now on count; see
             # `eligible_successors()`.
             self._replication.request_acks()
-        self._required_replica_offset, self._are_writes_paused = self._replication.offset, True
+        self._required_replica_offset = self._replication.offset
+        self._are_writes_paused = True
         self._is_required_offset_final = not self._request_holds.are_keys_locked
         self._replication.request_acks()
         self._request_holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
@@ -262,7 +266,8 @@ class Shutdown:
 
     def _log_replica_status(self) -> None:
         lagging = self._lagging_replicas()
-        replication, log = self._replication, self._context.log
+        replication = self._replication
+        log = self._context.log
         for replica in lagging:
             lag_s = (
                 replica.idle_ms(self._context.clock.unfrozen_now_ms) // 1000

@@ -24,11 +24,14 @@ class StreamSizing:
     """Computes the size of the backlog, and how much a replica may have waiting on disk."""
 
     def __init__(self, context: NodeContext, process: Process) -> None:
-        self._context, self._process = context, process
-        self._process_growth_bytes = self._next_measurement_ms = 0
+        self._context = context
+        self._process = process
+        self._process_growth_bytes = 0
+        self._next_measurement_ms = 0
 
     def _data_bytes(self) -> int:
-        context, process = self._context, self._process
+        context = self._context
+        process = self._process
         if context.config.maxmemory:
             return context.keyspace.budget.used_bytes
         # Without a limit, the budget omits large collections.

@@ -10,9 +10,13 @@ class ReplicationStats:
     """The replication statistics of one node."""
 
     #: The number of syncs of each kind since the last CONFIG RESETSTAT.
-    full_syncs = partial_syncs = refused_partial_syncs = 0
+    full_syncs = 0
+    partial_syncs = 0
+    refused_partial_syncs = 0
     #: The current snapshot transfer: its size (if known), bytes read, and time of the last I/O.
-    sync_total_bytes = sync_read_bytes = sync_last_io_ms = 0
+    sync_total_bytes = 0
+    sync_read_bytes = 0
+    sync_last_io_ms = 0
 
     def __init__(self, replication: ReplicationInterface) -> None:
         self._replication = replication
@@ -22,7 +26,8 @@ class ReplicationStats:
 
     def reset_sync_progress(self, total_bytes: int) -> None:
         """Reset the transfer progress when the primary starts sending a snapshot."""
-        self.sync_total_bytes, self.sync_read_bytes = total_bytes, 0
+        self.sync_total_bytes = total_bytes
+        self.sync_read_bytes = 0
 
     def record_full_sync_received(self, count_bytes: int, now_ms: int) -> None:
         """Count bytes of a full sync from the primary."""
@@ -55,6 +60,8 @@ class ReplicationStats:
 
     def reset(self) -> None:
         """Reset the counters (CONFIG RESETSTAT)."""
-        self.full_syncs = self.partial_syncs = self.refused_partial_syncs = 0
+        self.full_syncs = 0
+        self.partial_syncs = 0
+        self.refused_partial_syncs = 0
         self.received_bytes = 0
         self._accumulated_sent_bytes -= self.sent_bytes

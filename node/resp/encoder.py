@@ -65,7 +65,8 @@ def pack_many_strings(items: Sequence[bytes]) -> bytes:
     headers = {length: b"$%d" % length for length in set(lengths)}
     lines = [b""] * (2 * len(items) + 2)
     lines[0] = b"*%d" % len(items)
-    lines[1:-1:2], lines[2:-1:2] = map(headers.__getitem__, lengths), items
+    lines[1:-1:2] = map(headers.__getitem__, lengths)
+    lines[2:-1:2] = items
     return CRLF.join(lines)
 
 

@@ -31,7 +31,11 @@ _FUNCTION_HEADER_BYTES: Final = 2 * _INT_BYTES + 4
 _REGISTERS_MAX: Final = 250
 #: The stack always has room for this many copied parameters.
 _STACK_SAFE_PARAMETERS_MAX: Final = 3
-_OP_MOVE, _OP_LOAD_CONSTANT, _OP_GET_UPVALUE, _OP_GET_GLOBAL, _OP_GET_TABLE = 0, 1, 4, 5, 6
+_OP_MOVE = 0
+_OP_LOAD_CONSTANT = 1
+_OP_GET_UPVALUE = 4
+_OP_GET_GLOBAL = 5
+_OP_GET_TABLE = 6
 _OP_SELF = 11
 _OP_CALL = 28
 _OP_TAIL_CALL = 29
@@ -81,7 +85,8 @@ class _ChunkPatcher:
 
     def patch_function(self, offset: int, *, is_outermost: bool) -> int:
         """Patch a function and its nested functions, and return its end offset."""
-        start, offset = offset, self._skip_string(offset) + _FUNCTION_HEADER_BYTES
+        start = offset
+        offset = self._skip_string(offset) + _FUNCTION_HEADER_BYTES
         upvalues, parameters, is_vararg, registers = self.data[offset - 4 : offset]
         count = self._read_int(offset, _INT_BYTES)
         offset += _INT_BYTES

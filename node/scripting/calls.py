@@ -234,7 +234,8 @@ class ScriptCommandRunner:
     def _check_command_allowed(
         self, session: Session, command: Command, args: list[bytes], may_write: bool
     ) -> None:
-        gate, running = self._gate, self._running_script
+        gate = self._gate
+        running = self._running_script
         flags = command.flags
         if gate.replication_rules.stale_data_error() is not None and Flag.STALE not in flags:
             raise CommandError(b"ERR Can not execute the command on a stale replica")
@@ -258,7 +259,9 @@ class ScriptCommandRunner:
 
     def _check_route(self, session: Session, command: Command, args: list[bytes]) -> None:
         """Check that this node serves the keys; a script with flags must also stay in one slot."""
-        running, route, keys_of = self._running_script, self._gate.routing_check, command.key_finder
+        running = self._running_script
+        route = self._gate.routing_check
+        keys_of = command.key_finder
         if keys_of is None or route is None:
             return
         session.asking = running.is_asking

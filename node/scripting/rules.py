@@ -132,5 +132,6 @@ class ScriptCommandVariants:
         cache_key = (command.full_name, flags)
         found = self._variants.get(cache_key)
         if found is None:
-            found = self._variants[cache_key] = command.with_flags(flags)
+            found = command.with_flags(flags)
+            self._variants[cache_key] = found
         return found

@@ -76,7 +76,8 @@ class RunningScript(ScriptState):
             if threshold_ms <= 0 or self.elapsed_ms < threshold_ms:
                 return self.must_stop
             if not self.is_over_time_limit:
-                self.is_over_time_limit, session.script_clock_us = True, -1
+                self.is_over_time_limit = True
+                session.script_clock_us = -1
                 self._node_context.log.warning(
                     f"Slow script detected: still in execution after {self.elapsed_ms} "
                     "milliseconds. You can try killing the script using the "
@@ -107,4 +108,5 @@ class RunningScript(ScriptState):
     def abort_for_shutdown(self) -> None:
         """Stop the script for a shutdown; none of its changes may become visible."""
         if self.session is not None:
-            self.must_stop = self.is_stopped_by_shutdown = True
+            self.must_stop = True
+            self.is_stopped_by_shutdown = True

@@ -33,11 +33,14 @@ class Script(CachedScript):
 
     def __init__(self, text: bytes, lua: "Interpreter") -> None:
         self.declared_flags, body = parse_script_shebang(text)
-        self.text, self.interpreter, self.index_in_lua_state = text, lua, lua.compile(body)
+        self.text = text
+        self.interpreter = lua
+        self.index_in_lua_state = lua.compile(body)
         self.sha = hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
         self.permissions = self.declared_flags.to_permissions(read_only=False)
         self.read_only_permissions = self.declared_flags.to_permissions(read_only=True)
-        self.has_no_flags, self.is_recently_used = self.declared_flags.flags is None, False
+        self.has_no_flags = self.declared_flags.flags is None
+        self.is_recently_used = False
 
 
 class ScriptCache:
@@ -122,7 +125,8 @@ class ScriptCache:
 
     def _compile(self, text: bytes) -> Script:
         script = Script(text, self.interpreter)
-        self._by_sha[script.sha] = self._by_source[text] = script
+        self._by_sha[script.sha] = script
+        self._by_source[text] = script
         return script
 
     def _evict_one(self) -> None:

@@ -59,7 +59,8 @@ _HEX_DIGITS = b"0123456789abcdefABCDEF"
 def split_args(line: bytes) -> list[bytes] | None:
     """Split a line into arguments. Return None if the quoting is invalid."""
     tokens: list[bytes] = []
-    position, end = 0, len(line)
+    position = 0
+    end = len(line)
     while True:
         while position < end and line[position : position + 1].isspace():
             position += 1

@@ -52,5 +52,6 @@ class ChunkQueue:
                 block.seek(0)
                 while chunk := block.read(CHUNK_BYTES):
                     yield chunk
-        tail, self._tail = self._tail, bytearray()
+        tail = self._tail
+        self._tail = bytearray()
         yield from chunks_of(tail)

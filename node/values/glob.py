@@ -113,7 +113,8 @@ def _general_matcher(
     first: _StarFreeSegment, middle: list[_StarFreeSegment], last: _StarFreeSegment
 ) -> Matcher:
     shortest = len(first) + sum(map(len, middle)) + len(last)
-    first_length, last_length = len(first), len(last)
+    first_length = len(first)
+    last_length = len(last)
     starts = _compile_segment_regex(first).match
     ends = _compile_segment_regex(last).match
     finders = [_make_segment_finder(segment) for segment in middle]

@@ -76,7 +76,8 @@ def common_subsequence(left: bytes, right: bytes) -> CommonSubsequence:
     i, j = len(left), len(right)
     while i and j:
         if left[i - 1] == right[j - 1]:
-            left_end, right_end = i - 1, j - 1
+            left_end = i - 1
+            right_end = j - 1
             while i and j and left[i - 1] == right[j - 1]:
                 i -= 1
                 j -= 1

@@ -67,7 +67,8 @@ def _crossing_parities(band: list[Position], edges: list[_Edge]) -> bytearray:
 
     `band` must be sorted from south to north.
     """
-    south, north = band[0][1], band[-1][1]
+    south = band[0][1]
+    north = band[-1][1]
     slope = edges[len(edges) // 2][0]
     margin = _ROUNDING_MARGIN * (1 + abs(slope))
     offsets = [longitude - slope * latitude for longitude, latitude in band]
@@ -78,7 +79,8 @@ def _crossing_parities(band: list[Position], edges: list[_Edge]) -> bytearray:
     for _, low, high, x, y, width, height in edges:
         if high <= south or low > north:
             continue
-        bottom, top = (south if south > low else low), (north if north < high else high)
+        bottom = south if south > low else low
+        top = north if north < high else high
         west = width * (bottom - y) / height + x - slope * bottom
         east = width * (top - y) / height + x - slope * top
         if west > east:

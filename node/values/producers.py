@@ -129,7 +129,8 @@ class IdempotentProducers:
         other.entry_ids_by_producer = {
             producer: dict(names) for producer, names in self.entry_ids_by_producer.items()
         }
-        other.added_count, other.duplicate_count = self.added_count, self.duplicate_count
+        other.added_count = self.added_count
+        other.duplicate_count = self.duplicate_count
         other.used_bytes = self.used_bytes
         return other
 

@@ -30,7 +30,8 @@ def parse_seconds_timeout_as_ms(text: bytes, now_ms: int) -> int:
     seconds = parse_long_double(text)
     if seconds is None:
         raise TIMEOUT_NOT_A_FLOAT
-    mantissa, exponent = seconds.mantissa, seconds.exponent
+    mantissa = seconds.mantissa
+    exponent = seconds.exponent
     if seconds.is_infinite or (mantissa and exponent > _TIMEOUT_BINARY_EXPONENT_MAX):
         raise TIMEOUT_NEGATIVE if mantissa < 0 else TIMEOUT_OUT_OF_RANGE
     product = abs(mantissa) * _MILLISECONDS_PER_SECOND
@@ -39,7 +40,8 @@ def parse_seconds_timeout_as_ms(text: bytes, now_ms: int) -> int:
         rounded, rest = divmod(product, 1 << excess)
         half = 1 << (excess - 1)
         rounded += rest > half or (rest == half and rounded & 1)
-        product, exponent = rounded, exponent + excess
+        product = rounded
+        exponent = exponent + excess
     if mantissa < 0:
         product = -product
     timeout_ms = product << exponent if exponent >= 0 else -(-product >> -exponent)

@@ -96,11 +96,14 @@ class MatrixNode:
     def __init__(
         self, settings: Settings, directory: Path, certificates: Certificates, stack: ExitStack
     ) -> None:
-        self.directory, self._settings, self._certificates = directory, settings, certificates
+        self.directory = directory
+        self._settings = settings
+        self._certificates = certificates
         self._stack = stack
         self._link: RespConnection | None = None
         directory.mkdir()
-        tcp, tls = reserve_port(), reserve_port()
+        tcp = reserve_port()
+        tls = reserve_port()
         stack.callback(tcp.release)
         stack.callback(tls.release)
         self._lines = [f"port {tcp.port}", "bind 127.0.0.1", "save ''", "cluster-enabled yes"]
@@ -160,9 +163,11 @@ class MatrixNode:
 
     def call(self, *args: Argument) -> Any:
         """Run a command. Raise CallError or OSError if it fails."""
-        link, self._link = self._link or self._connect(), None
+        link = self._link or self._connect()
+        self._link = None
         link.send(args)
-        reply, self._link = link.read(), link
+        reply = link.read()
+        self._link = link
         if isinstance(reply, hiredis.ReplyError):
             raise CallError(str(reply))
         return reply

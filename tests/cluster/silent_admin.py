@@ -40,7 +40,8 @@ def wait_for_paused_client(node: Node) -> None:
 
 @contextmanager
 def inspection_commands(cluster: LocalCluster) -> Iterator[None]:
-    silent, seed = cluster.primary_of(KEY), cluster.node(2).address
+    silent = cluster.primary_of(KEY)
+    seed = cluster.node(2).address
     yield
     for name, *args in (
         ("check",),
@@ -61,7 +62,9 @@ def inspection_commands(cluster: LocalCluster) -> Iterator[None]:
 
 @contextmanager
 def changes_to_other_nodes(cluster: LocalCluster) -> Iterator[None]:
-    silent_id, second, third = cluster.primary_of(KEY).node_id, cluster.node(2), cluster.node(3)
+    silent_id = cluster.primary_of(KEY).node_id
+    second = cluster.node(2)
+    third = cluster.node(3)
     write_keys(cluster, 20)
     yield
     with TemporaryDirectory() as directory:
@@ -77,7 +80,8 @@ def changes_to_other_nodes(cluster: LocalCluster) -> Iterator[None]:
 @contextmanager
 def reshard(method: str, silent_side: str, cluster: LocalCluster) -> Iterator[None]:
     """The reshard fails, and `fix` or a second run finishes it without losing a key."""
-    silent, seed = cluster.primary_of(KEY), cluster.node(3).address
+    silent = cluster.primary_of(KEY)
+    seed = cluster.node(3).address
     tag, target_key = (KEY, _OTHER_KEY) if silent_side == "source" else (_OTHER_KEY, KEY)
     source, target = cluster.primary_of(tag), cluster.primary_of(target_key)
     keys = [f"{{{tag}}}{number}".encode() for number in range(20)]
@@ -112,7 +116,8 @@ def reshard(method: str, silent_side: str, cluster: LocalCluster) -> Iterator[No
 
 @contextmanager
 def backup(cluster: LocalCluster) -> Iterator[None]:
-    silent, seed = cluster.primary_of(KEY), cluster.node(2).address
+    silent = cluster.primary_of(KEY)
+    seed = cluster.node(2).address
     write_keys(cluster, 1000)
     silent.call("CONFIG", "SET", "rdb-key-save-delay", 1_000_000)
     with TemporaryDirectory() as directory:
@@ -125,7 +130,8 @@ def backup(cluster: LocalCluster) -> Iterator[None]:
 
 @contextmanager
 def restore(cluster: LocalCluster) -> Iterator[None]:
-    silent, seed = cluster.primary_of(KEY), cluster.node(2).address
+    silent = cluster.primary_of(KEY)
+    seed = cluster.node(2).address
     silent.call("SET", KEY, "saved")
     with TemporaryDirectory() as directory:
         run_admin("backup", seed, f"{directory}/backup").assert_exit_code()

@@ -40,7 +40,8 @@ def nodes() -> Iterator[list[Node]]:
 
 def test_slot_migration_preserves_values_and_ttls_of_all_types(nodes: list[Node]) -> None:
     source, target = nodes[0], nodes[1]
-    slot, tag = 5, f"{{{hash_tag_for_slot(5).decode()}}}"
+    slot = 5
+    tag = f"{{{hash_tag_for_slot(5).decode()}}}"
     requests: list[tuple[str | int, ...]] = [
         ("SET", f"{tag}string", "v"),
         ("SET", f"{tag}volatile", "v", "PXAT", FAR_FUTURE_MS),

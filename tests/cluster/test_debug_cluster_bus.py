@@ -65,7 +65,8 @@ def test_links_reconnect_after_debug_clusterlink_kill(nodes: list[Node], directi
 
 @pytest.mark.ci_cases("clustrio")
 def test_node_is_suspected_while_debug_packet_filter_drops_pings(nodes: list[Node]) -> None:
-    observer, deaf = nodes[0], nodes[1]
+    observer = nodes[0]
+    deaf = nodes[1]
     deaf_id = deaf.node_id
     assert deaf.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", PING) == b"OK"
     if deaf.is_clustrio:

@@ -35,9 +35,11 @@ class Server:
     """`clustrio-server node.conf`, with a port and a directory of its own."""
 
     def __init__(self, conf: Path, port: int) -> None:
-        self.port, self.address = port, f"{HOST}:{port}"
+        self.port = port
+        self.address = f"{HOST}:{port}"
         self.client = redis.Redis(HOST, port, password=PASSWORD, retry=_NO_RETRY, socket_timeout=60)
-        self._conf, self._directory = conf, conf.parent / str(port)
+        self._conf = conf
+        self._directory = conf.parent / str(port)
         self._directory.mkdir()
         self.start()
 
@@ -115,7 +117,8 @@ def test_documented_config_only_gets_advice_to_use_several_machines(tmp_path: Pa
 def test_default_config_cluster_keeps_data_across_failover_and_restart(
     tmp_path: Path, directive: str, primaries: int, replicas: int
 ) -> None:
-    is_durable, is_cluster_aware = "durable" in directive, "forward" not in directive
+    is_durable = "durable" in directive
+    is_cluster_aware = "forward" not in directive
     written: dict[str, bytes] = {}
 
     def check_and_write(prefix: str) -> None:

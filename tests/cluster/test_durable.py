@@ -112,7 +112,8 @@ def test_durable_shard_fails_over_in_mixed_cluster_and_rejects_redis_replica() -
     with LocalCluster(
         primaries=3, replicas=1, mode="processes", options=DURABLE_OPTIONS, server=redis
     ) as cluster:
-        primary, replica = cluster.nodes[0], cluster.nodes[3]
+        primary = cluster.nodes[0]
+        replica = cluster.nodes[3]
         wait_for(lambda: durable_info(primary).get("durable_in_sync_members") == "2")
         replica.call("CLUSTER", "FAILOVER")
         # All nodes accept the winner of an election in which they had no vote.

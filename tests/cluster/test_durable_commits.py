@@ -84,7 +84,8 @@ def _random_requests(random: Random) -> list[list[Argument]]:
 def test_durable_members_and_their_aofs_have_same_data_after_random_writes(
     cluster: LocalCluster,
 ) -> None:
-    primary, random = primary_of(cluster), Random(1)
+    primary = primary_of(cluster)
+    random = Random(1)
     with closing(primary.connect()) as caller:
         for step in range(1500):
             requests = _random_requests(random)

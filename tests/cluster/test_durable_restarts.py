@@ -16,9 +16,18 @@ ELEMENT_COUNT = 50
 
 def start_member(directory: Path, durable: str = "yes") -> ServerProcess:
     return start_clustrio(
-        *("--dir", str(directory), "--cluster-enabled", "yes", "--cluster-node-timeout", "200"),
-        *("--appendonly", "yes", "--cluster-durable", durable),
-        *("--cluster-require-full-coverage", "no"),
+        "--dir",
+        str(directory),
+        "--cluster-enabled",
+        "yes",
+        "--cluster-node-timeout",
+        "200",
+        "--appendonly",
+        "yes",
+        "--cluster-durable",
+        durable,
+        "--cluster-require-full-coverage",
+        "no",
     )
 
 
@@ -50,7 +59,8 @@ def corrupt_file(path: Path) -> None:
 @pytest.fixture(scope="module")
 def crashed_node_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The files of the only member of a shard, which was killed right after its last write."""
-    running, crashed = tmp_path_factory.mktemp("running"), tmp_path_factory.mktemp("left")
+    running = tmp_path_factory.mktemp("running")
+    crashed = tmp_path_factory.mktemp("left")
     with start_member(running) as server, client_of(server) as client:
         client.call("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
         wait_for_list_length(server, 0)

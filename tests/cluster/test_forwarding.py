@@ -134,7 +134,8 @@ def has_blocked_clients(node: Node, count: int) -> bool:
 
 
 def standalone_replies(requests: list[list[bytes]], protocol: int) -> list[Reply]:
-    node, data = MemoryNode(), b""
+    node = MemoryNode()
+    data = b""
     node.call("HELLO", protocol)
     for args in requests:
         data += node.send_undecoded(args)
@@ -154,10 +155,16 @@ def check_script_errors_are_passed_through(client: RawClient, member_port: int) 
         for key in KEYS:
             slot = key_slot(key.encode())
             texts = [
-                *("TRYAGAIN rate limit", "TRYAGAIN Multiple keys request during rehashing of slot"),
-                *("CLUSTERDOWN The cluster is down", "LOADING x", "LOST", "SCRIPTERROR x"),
-                *(f"MOVED {slot} {outside}", f"ASK {slot} {outside}"),
-                *(f"EXECABORT x MOVED {slot} {outside}", f"MOVED {slot} 127.0.0.1:{member_port}"),
+                "TRYAGAIN rate limit",
+                "TRYAGAIN Multiple keys request during rehashing of slot",
+                "CLUSTERDOWN The cluster is down",
+                "LOADING x",
+                "LOST",
+                "SCRIPTERROR x",
+                f"MOVED {slot} {outside}",
+                f"ASK {slot} {outside}",
+                f"EXECABORT x MOVED {slot} {outside}",
+                f"MOVED {slot} 127.0.0.1:{member_port}",
             ]
             # This changes the name of the forwarding link, which must make no difference.
             client.pipeline(parse_requests(f"MULTI\nDEL {key}\nCLIENT SETNAME other\nEXEC"))
@@ -204,7 +211,8 @@ def test_forwarded_scan_returns_keys_of_all_nodes(client: RawClient) -> None:
     client.pipeline([[b"SET", key, b""] for key in keys])
     assert client.call("DBSIZE") == integer(len(keys))
     assert client.call("RANDOMKEY").text in keys
-    found, cursor = [], b"0"
+    found = []
+    cursor = b"0"
     while True:
         reply = client.call("SCAN", cursor, "COUNT", 20)
         cursor = reply.items[0].text

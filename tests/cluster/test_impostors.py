@@ -24,7 +24,8 @@ pytestmark = pytest.mark.slow
 
 SECRET = "the-secret-of-today"
 #: Keys in the first slot and in a slot of the second shard.
-FIRST_SHARD_KEY, SECOND_SHARD_KEY = "{06S}canary", "{a}canary"
+FIRST_SHARD_KEY = "{06S}canary"
+SECOND_SHARD_KEY = "{a}canary"
 
 
 @contextmanager
@@ -140,7 +141,8 @@ def impostor_at(port: int, relays_to: int | None = None) -> Iterator[list[bytes]
                     self.request.sendall(fake_reply if relays_to is None else real.recv(65_536))
 
     class Impostor(socketserver.ThreadingTCPServer):
-        allow_reuse_address = daemon_threads = True
+        allow_reuse_address = True
+        daemon_threads = True
 
     with Impostor(("127.0.0.1", port), Handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.02,))

@@ -19,7 +19,9 @@ from ..support.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.redis_server]
 
-ROUNDS, SLOT_COUNT, KEYS_PER_SLOT = 10, 20, 1000
+ROUNDS = 10
+SLOT_COUNT = 20
+KEYS_PER_SLOT = 1000
 REDIS_CLI = str(REDIS_8_8.directory / "redis-cli")
 
 
@@ -73,7 +75,8 @@ def count_unreadable_keys(
         for key in keys:
             pipeline.execute_command("ASKING" if is_asking else "PING").get(key)
         replies = pipeline.execute(raise_on_error=False)[1::2]
-    count, redirected = 0, defaultdict(list)
+    count = 0
+    redirected = defaultdict(list)
     for key, reply in zip(keys, replies, strict=True):
         if isinstance(reply, AskError) and redirects_left:
             redirected[reply.port, not isinstance(reply, MovedError)].append(key)
@@ -121,7 +124,8 @@ def test_clustrio_serves_all_keys_after_a_crash_during_a_reshard(
 ) -> None:
     """Run this with `-s` for the figures in `docs/pages/operate/by-hand.md`."""
     program = None if server == "clustrio" else str(REDIS_8_8.directory / REDIS_8_8.program)
-    rng, total = Random(seed), Counter[str]()
+    rng = Random(seed)
+    total = Counter[str]()
     for _ in range(ROUNDS):
         with LocalCluster(
             3, 1, mode="processes", server=program, _internal=NO_RELAY_OPTIONS

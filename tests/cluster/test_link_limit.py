@@ -39,11 +39,13 @@ def test_cluster_link_is_closed_when_sendbuf_limit_is_exceeded(kind: str) -> Non
     counts = (3, 0) if kind == "clustrio" else (0, 3)
     # The node timeout is so long that no link is reconnected for being idle.
     with running_node_processes(*counts, timeout_ms=60_000, options=limit) as nodes:
-        publisher, paused = nodes[0], nodes[2]
+        publisher = nodes[0]
+        paused = nodes[2]
         assert limit_exceeded_count(publisher) == 0
         paused.pause()
         try:
-            sent = peak_bytes = 0
+            sent = 0
+            peak_bytes = 0
             while not limit_exceeded_count(publisher) and sent < MESSAGES_MAX:
                 publisher.call("PUBLISH", "channel", MESSAGE)
                 peak_bytes = max(peak_bytes, max_send_buffer_bytes(publisher))

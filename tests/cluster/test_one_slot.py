@@ -188,7 +188,8 @@ def test_one_slot_proxy_skips_no_entry_when_it_sends_xread_again() -> None:
         running_proxy(*OPTIONS, f"127.0.0.1:{cluster.nodes[0].port}") as port,
         closing(RawClient("127.0.0.1", port)) as reader,
     ):
-        source, slot = cluster.primary_of("jobs"), key_slot(b"jobs")
+        source = cluster.primary_of("jobs")
+        slot = key_slot(b"jobs")
         (target,) = (node for node in cluster.nodes if node is not source)
         reader.send("XREAD", "BLOCK", 0, "STREAMS", "events", "$")
         wait_for(partial(has_blocked_clients, source, 1))

@@ -79,7 +79,8 @@ def test_open_slot_migration_survives_failover_of_source_or_target(
     nodes: list[Node], victim: int
 ) -> None:
     slot, migrated = migrate_first_half(nodes)
-    lost, successor = nodes[victim], nodes[victim + 3]
+    lost = nodes[victim]
+    successor = nodes[victim + 3]
     wait_while_pending("in step", partial(out_of_sync_reason, successor, lost), nodes)
     lost.kill()
     living = [node for node in nodes if node is not lost]

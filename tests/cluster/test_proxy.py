@@ -52,7 +52,8 @@ def test_proxy_follows_genuine_ask_redirect_for_script(
     client: RawClient, cluster: LocalCluster
 ) -> None:
     source, target = cluster.primary_of("a"), cluster.primary_of("b")
-    slot, script = key_slot(b"a"), "return redis.call('INCR', KEYS[1])"
+    slot = key_slot(b"a")
+    script = "return redis.call('INCR', KEYS[1])"
     assert client.call("EXISTS", "a") == integer(0)
     target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
     source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
@@ -162,7 +163,8 @@ def test_proxy_connects_to_nodes_over_tls(tmp_path: Path) -> None:
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     certificate = authority.issue_cert("localhost").private_key_and_cert_chain_pem
     certificate.write_to_path(tmp_path / "node.pem")
-    own, ca = str(tmp_path / "node.pem"), str(tmp_path / "ca.pem")
+    own = str(tmp_path / "node.pem")
+    ca = str(tmp_path / "ca.pem")
     args = ["--tls-cert-file", own, "--tls-key-file", own, "--tls-ca-cert-file", ca]
     reserved = reserve_port()
     with (

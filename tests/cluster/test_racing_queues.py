@@ -38,7 +38,8 @@ class _Client:
         self._links = {port: connect("127.0.0.1", port, protocol=2) for port in ports}
         for link in self._links.values():
             stack.callback(link.disconnect)
-        self._port, self._is_standalone = home_port or ports[0], home_port is not None
+        self._port = home_port or ports[0]
+        self._is_standalone = home_port is not None
 
     def call(self, request: str) -> Any:
         is_asking = False
@@ -70,7 +71,8 @@ def _jobs_in(reply: Any) -> list[int]:
 def _move_slot(cluster: LocalCluster, tag: str, kind: str) -> None:
     source: Any
     target: Any
-    slot, source = key_slot(tag.encode()), cluster.primary_of(tag)
+    slot = key_slot(tag.encode())
+    source = cluster.primary_of(tag)
     if kind == "failover":
         (replica,) = cluster.replicas_of(source)
         source.wait_for_replicas()
@@ -100,7 +102,8 @@ def _move_slot(cluster: LocalCluster, tag: str, kind: str) -> None:
 def test_blocked_workers_get_each_job_once_and_their_replies_in_order(
     migration: str, forwards: str, seed: int
 ) -> None:
-    job_count, is_done = 1000, Event()
+    job_count = 1000
+    is_done = Event()
 
     def produce(client: _Client, number: int) -> None:
         rng = Random(seed + number)
@@ -110,7 +113,8 @@ def test_blocked_workers_get_each_job_once_and_their_replies_in_order(
             )
 
     def work(client: _Client, number: int) -> list[int]:
-        rng, jobs = Random(seed - number), []
+        rng = Random(seed - number)
+        jobs = []
         while not is_done.is_set():
             request = rng.choice(_POPS).replace("#", rng.choice(_TAGS))
             reply = client.call(request)
@@ -119,7 +123,8 @@ def test_blocked_workers_get_each_job_once_and_their_replies_in_order(
 
     # With keyspace events, Python wakes the workers instead of the compiled core.
     options = {"io-threads": "2", "notify-keyspace-events": "El" if "key" in migration else "E"}
-    options["cluster-forward"], replicas = forwards, int(migration == "failover")
+    options["cluster-forward"] = forwards
+    replicas = int(migration == "failover")
     with ExitStack() as stack:
         cluster = stack.enter_context(
             LocalCluster(2, replicas, mode="processes", node_timeout_ms=60_000, options=options)

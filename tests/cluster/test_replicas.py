@@ -34,7 +34,8 @@ OPTIONS = {"repl-ping-replica-period": "1"}
 
 
 def out_of_sync_reason(replica: Node, primary: Node) -> str:
-    mine, theirs = replica.info("replication"), primary.info("replication")
+    mine = replica.info("replication")
+    theirs = primary.info("replication")
     if mine.get("master_link_status") != "up":
         return f"the link is {mine.get('master_link_status')}"
     if mine["slave_repl_offset"] != theirs["master_repl_offset"]:
@@ -101,7 +102,9 @@ class IncrementingClient(WorkerThreads):
         return self
 
     def _work(self, _: int, /) -> None:
-        number, port_index, caller = 0, 0, None
+        number = 0
+        port_index = 0
+        caller = None
         last_success_s = time.perf_counter()
         while not self._stop_event.is_set():
             key = self.keys[number % len(self.keys)]
@@ -113,7 +116,8 @@ class IncrementingClient(WorkerThreads):
                     # If the connection broke, the outcome of the request is unknown.
                     self.unknown[key] += isinstance(failure, OSError)
                     caller.close()
-                port_index, caller = 1 - port_index, None
+                port_index = 1 - port_index
+                caller = None
                 self._stop_event.wait(0.005)
             else:
                 self.promised[key] += 1

@@ -26,7 +26,9 @@ FIRST, SECOND, REPLICA = range(3)
 UNKNOWN_NODE_ID: Final = "f" * 40
 Request = tuple[str, ...]
 
-FIRST_KEY, FIRST_KEY_SIBLING, SECOND_KEY = "key:0", "{key:0}:b", "key:2"
+FIRST_KEY = "key:0"
+FIRST_KEY_SIBLING = "{key:0}:b"
+SECOND_KEY = "key:2"
 OPEN_SLOT_KEY, OPEN_SLOT_SIBLING = "{open}", "{open}:b"  # in the second half of the slots
 
 
@@ -274,7 +276,8 @@ def normalize_order(reply: Reply) -> object:
 
 def map_to_dict(reply: Reply) -> dict[bytes, Reply]:
     """Convert a RESP3 map, or a RESP2 array of names and values, to a dict."""
-    names, values = reply.items[::2], reply.items[1::2]
+    names = reply.items[::2]
+    values = reply.items[1::2]
     return {name.text: value for name, value in zip(names, values, strict=True)}
 
 

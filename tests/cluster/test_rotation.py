@@ -27,7 +27,8 @@ from ..support.waiting import GENEROUS_TIMEOUT_S, wait_for
 pytestmark = pytest.mark.slow
 
 HOST = "127.0.0.1"
-OLD, NEW = "the-secret-of-yesterday", "the-secret-of-today"
+OLD = "the-secret-of-yesterday"
+NEW = "the-secret-of-today"
 #: The default user gets its password from `requirepass-file`.
 USERS = "user admin on >admin ~* &* +@all\nuser app on password-file={mount}/app ~* +@all -@admin\n"
 #: One key in each shard.
@@ -123,7 +124,8 @@ class Cluster:
     """Two shards with one replica each, and the credentials that new clients use."""
 
     def __init__(self, stack: ExitStack, directory: Path) -> None:
-        self._stack, self._directory = stack, directory
+        self._stack = stack
+        self._directory = directory
         self.authority = trustme.CA()
         self.files = {"users": USERS, "password": OLD, "app": OLD, "secret": OLD}
         self.files |= {"ca": ca_bundle(self.authority), **issue_certificates(self.authority)}
@@ -281,7 +283,8 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 def test_password_rotation_under_load_causes_no_errors(
     cluster: Cluster, user: str, file: str
 ) -> None:
-    old = cluster.access = ConnectionOptions(user, OLD, cluster.access.tls, GENEROUS_TIMEOUT_S)
+    old = ConnectionOptions(user, OLD, cluster.access.tls, GENEROUS_TIMEOUT_S)
+    cluster.access = old
     with cluster.under_load():
         cluster.assert_invalid_files_are_ignored("passwords", **{file: ""})
         cluster.roll_out("passwords", **{file: f"{OLD}\n{NEW}\n"})

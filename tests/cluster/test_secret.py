@@ -21,7 +21,8 @@ from clustrio.tools.local.node import Node
 from ..support.memory_node import MemoryNode
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 
-OLD, NEW = "the-secret-of-yesterday", "the-secret-of-today"
+OLD = "the-secret-of-yesterday"
+NEW = "the-secret-of-today"
 
 
 def wait_for_bus_delivery(listener: Node, publisher: Node, message: bytes = b"hello") -> None:
@@ -158,7 +159,8 @@ def test_secret_mismatch_does_not_trigger_fast_failover() -> None:
         4, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options, _internal=NO_RELAY_OPTIONS
     ) as cluster:
         first, _, mismatched, crashed = cluster.nodes
-        mismatched_id, crashed_id = mismatched.node_id, crashed.node_id
+        mismatched_id = mismatched.node_id
+        crashed_id = crashed.node_id
         mismatched.call("CONFIG", "SET", "cluster-secret", OLD)
         mismatched.call("PUBLISH", "news", "signed with another secret")
         first.call("PUBLISH", "news", "signed with the right one")

@@ -59,7 +59,8 @@ class Scenario:
     """Three shards with one replica each. All keys are in one slot."""
 
     def __init__(self, settings: Settings, directory: Path, stack: ExitStack) -> None:
-        self._settings, certificates = settings, Certificates(directory)
+        self._settings = settings
+        certificates = Certificates(directory)
         self.nodes = [
             MatrixNode(settings, directory / str(index), certificates, stack) for index in range(6)
         ]

@@ -210,7 +210,8 @@ def test_silent_primary_without_successor_only_delays_blocked_workers(path: str)
     """Closing a worker's link would discard an element that the primary has popped for it."""
     worker_count = 20
     with new_cluster(0, 1000) as cluster, ExitStack() as stack:
-        primary, other = cluster.primary_of(KEY), cluster.node(2)
+        primary = cluster.primary_of(KEY)
+        other = cluster.node(2)
         port = other.port
         if path == "proxied":
             port = stack.enter_context(running_proxy("--connect-timeout", 1, other.address))

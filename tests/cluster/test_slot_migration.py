@@ -87,8 +87,21 @@ class BenchmarkWriteLoad:
 
     def __init__(self, node: Node, slot_tag: str) -> None:
         self._command = (
-            *("redis-benchmark", "-p", str(node.port), "-n", "100000000", "-c", "8", "-P", "32"),
-            *("-r", "20000", "-q", "SET", f"{slot_tag}storm:__rand_int__", "__rand_int__"),
+            "redis-benchmark",
+            "-p",
+            str(node.port),
+            "-n",
+            "100000000",
+            "-c",
+            "8",
+            "-P",
+            "32",
+            "-r",
+            "20000",
+            "-q",
+            "SET",
+            f"{slot_tag}storm:__rand_int__",
+            "__rand_int__",
         )
 
     def __enter__(self) -> None:
@@ -108,7 +121,8 @@ class BenchmarkWriteLoad:
 def test_atomic_migration_completes_without_loss_under_heavy_writes(nodes: list[Node]) -> None:
     """The migration must finish even if writes arrive faster than they can be transferred."""
     source, target = nodes[0], nodes[2]
-    slot, tag = 5, f"{{{hash_tag_for_slot(5).decode()}}}"
+    slot = 5
+    tag = f"{{{hash_tag_for_slot(5).decode()}}}"
     with BenchmarkWriteLoad(source, tag):
         wait_for(lambda: source.call_int("DBSIZE") > 5000)
         # A counter reveals any write that is lost or applied twice.
@@ -131,7 +145,8 @@ def test_atomic_migration_completes_without_loss_under_heavy_writes(nodes: list[
 def test_canceled_atomic_migration_leaves_no_keys_on_target(nodes: list[Node]) -> None:
     source, target = nodes[0], nodes[2]
     fill_with_keys(source, 30_000)
-    here, there = source.call_int("DBSIZE"), target.call_int("DBSIZE")
+    here = source.call_int("DBSIZE")
+    there = target.call_int("DBSIZE")
     for _ in range(20):
         start_slot_migration(source, target, 0, 1999)
         wait_for(lambda: migration_jobs(target))

@@ -37,7 +37,8 @@ def read_first_reply(connection: socket.socket) -> bytes:
 
 def test_primary_replaced_while_paused_rejects_writes_after_resuming() -> None:
     with running_node_processes(clustrio=6, replicas=1, timeout_ms=1000) as nodes:
-        victim, successor = nodes[0], nodes[3]
+        victim = nodes[0]
+        successor = nodes[3]
         wait_while_pending("in step", partial(out_of_sync_reason, successor, victim), nodes)
         key = hash_tag_for_slot(next(iter(victim.myself().slots))).decode()
         with socket.create_connection(("127.0.0.1", victim.port), 60) as client:
@@ -73,7 +74,9 @@ def test_busy_primary_checks_its_lease_before_it_serves_after_a_stall() -> None:
         ThreadPoolExecutor() as pool,
         running_node_processes(clustrio=6, replicas=1, timeout_ms=60_000, options=options) as nodes,
     ):
-        victim, successor, is_replaced = nodes[0], nodes[3], threading.Event()
+        victim = nodes[0]
+        successor = nodes[3]
+        is_replaced = threading.Event()
         wait_while_pending("in step", partial(out_of_sync_reason, successor, victim), nodes)
         key = hash_tag_for_slot(next(iter(victim.myself().slots))).decode()
         counts = [pool.submit(count_writes_after, is_replaced, victim.port, key) for _ in range(4)]

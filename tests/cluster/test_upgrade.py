@@ -51,7 +51,8 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 def test_rolling_upgrade_and_rollback_lose_no_data(
     options: Mapping[str, str], pytestconfig: pytest.Config, tmp_path: Path
 ) -> None:
-    current, earlier = Path(sys.executable).with_name(_SERVER), tmp_path / _SERVER
+    current = Path(sys.executable).with_name(_SERVER)
+    earlier = tmp_path / _SERVER
     earlier.symlink_to(Path(pytestconfig.option.earlier_server or current).absolute())
     servers = [[str(path)] for path in (earlier, current, earlier)]
     expected: dict[tuple[str, ...], object] = {}

@@ -30,7 +30,9 @@ from ..support.memory_node import DecodedReply, MemoryNode, decode_replies
 from ..support.raw import encode_command
 
 #: The child's exit codes: it finished, it couldn't load its data, or it raised an exception.
-DONE, NOT_LOADED, BROKEN = 0, 3, 4
+DONE = 0
+NOT_LOADED = 3
+BROKEN = 4
 
 
 class FakeDataPlane:
@@ -51,7 +53,8 @@ class FakeDataPlane:
         del self._readers[descriptor]
 
     def set_reply_hold_guard(self, guard: DurabilityGuard | None) -> None:
-        self._guard, self._safe = guard, 0
+        self._guard = guard
+        self._safe = 0
 
     def release_held_replies(self, safe: int) -> None:
         self._safe = max(self._safe, safe)

@@ -43,7 +43,8 @@ def cut_power_at_each_operation(
 ) -> None:
     """Cut the power at each operation of the scenario, and check the data after a restart."""
     for at in range(1, OPERATIONS_MAX, step):
-        data, shadow = tmp_path / f"{at}" / "data", tmp_path / f"{at}" / "shadow"
+        data = tmp_path / f"{at}" / "data"
+        shadow = tmp_path / f"{at}" / "shadow"
         data.mkdir(parents=True)
         disk = PowerLossDisk(at, data, shadow)
         code, acknowledged = run_crash_scenario(data, disk, settings, scenario)

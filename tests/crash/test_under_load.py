@@ -39,7 +39,8 @@ def kill_while_writing(command: Sequence[str], policy: str, rounds: int, seed: i
     """
     rng = Random(f"{seed} {policy}")
     options = ("--appendonly", "yes", "--appendfsync", policy, "--save", "")
-    write_logs, violations = [], []
+    write_logs = []
+    violations = []
     with ServerProcess(command, options) as server:
         for turn in range(rounds):
             if turn % 2:
@@ -75,7 +76,8 @@ def promote_and_kill(command: Sequence[str], policy: str, rounds: int, seed: int
     # even on a busy machine.
     slow = ("--rdb-key-save-delay", "1000000")
     copied = [b"copied:%d" % number for number in range(1000)]
-    acknowledged, violations = 0, []
+    acknowledged = 0
+    violations = []
     with (
         start_clustrio("--save", "", "--repl-diskless-sync-delay", "0") as primary_server,
         ServerProcess(command, (*options, *slow)) as replica_server,

@@ -99,7 +99,8 @@ class _ScenarioRunner:
         """Run the scenarios in order. None stands for a fresh installation, which also follows
         every failure.
         """
-        trial, is_usable = ClusterUnderTest(self._deployment, self._report), False
+        trial = ClusterUnderTest(self._deployment, self._report)
+        is_usable = False
         for scenario in scenarios:
             title = "install" if scenario is None else scenario.__name__
             print(f"{time.strftime('%X')} {name}: {title}", flush=True)
@@ -118,7 +119,8 @@ class _ScenarioRunner:
                 is_usable = scenario is not None
             except _SCENARIO_ERRORS as failure:
                 traceback.print_exc()
-                is_usable, self._case = False, f"{name}: {title}"
+                is_usable = False
+                self._case = f"{name}: {title}"
                 trial.count("failures", 1, detail=str(failure).strip().partition("\n")[0])
         self._deployment.uninstall()
 
@@ -164,7 +166,8 @@ def _format_measurement(measurement: Measurement) -> tuple[str, str, str]:
 
 def _create_release(options: argparse.Namespace, exits: ExitStack) -> Release:
     """Create a namespace, and return a release in it that isn't installed yet."""
-    image, sandbox = options.existing_cluster or "localhost/clustrio:test", options.in_sandbox
+    image = options.existing_cluster or "localhost/clustrio:test"
+    sandbox = options.in_sandbox
     namespace = Namespace(f"clustrio-test-{os.urandom(3).hex()}", image, _LOG_DIRECTORY, sandbox)
     namespace.kubectl("create", "namespace", namespace.name)
     exits.callback(namespace.kubectl, "delete", "namespace", namespace.name, "--wait=false")
@@ -236,7 +239,8 @@ def main(arguments: Sequence[str]) -> int:
             sys.exit(
                 "--record can't be combined with --scenarios, --existing-cluster or --processes"
             )
-        options.setups, options.installs = ["production"], 0
+        options.setups = ["production"]
+        options.installs = 0
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         if options.existing_cluster or options.in_sandbox or options.processes:

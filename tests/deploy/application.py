@@ -35,10 +35,13 @@ class Application:
 
     def __init__(self, trial: ClusterUnderTest) -> None:
         assert isinstance(trial.deployment, Release)
-        self._trial, self.release = trial, trial.deployment
+        self._trial = trial
+        self.release = trial.deployment
         self._acknowledged_at: dict[str, float] = {}
-        self._streak = self._connection_count = 0
-        self._failed_requests, self._failed_connections = Counter[str](), Counter[str]()
+        self._streak = 0
+        self._connection_count = 0
+        self._failed_requests = Counter[str]()
+        self._failed_connections = Counter[str]()
         self._loss_windows: list[tuple[float, float]] = []
 
     def write(self, stop_event: threading.Event) -> None:
@@ -85,7 +88,8 @@ class Application:
         self._loss_windows.append((started_at - earlier_s, time.monotonic()))
 
     def report(self, *, is_planned: bool) -> None:
-        trial, limit = self._trial, 0 if is_planned else None
+        trial = self._trial
+        limit = 0 if is_planned else None
         gaps_s = [end - start for start, end in pairwise(self._acknowledged_at.values())]
         trial.time("downtime", sum(gap_s for gap_s in gaps_s if gap_s > _DOWNTIME_THRESHOLD_S))
         trial.time("longest pause", max(gaps_s))

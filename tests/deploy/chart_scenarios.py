@@ -87,7 +87,8 @@ def tls(trial: ClusterUnderTest) -> None:
 def users(trial: ClusterUnderTest) -> None:
     """A new user reaches the running pods without a restart, and the pods of a new shard."""
     release = _release(trial)
-    pods, credentials = set(release.pods().values()), release.credentials
+    pods = set(release.pods().values())
+    credentials = release.credentials
     with trial.under_write_load():
         release.helm_upgrade("--set=users.reports=~* +@read +info").assert_exit_code()
         release.read_credentials()
@@ -103,7 +104,8 @@ def users(trial: ClusterUnderTest) -> None:
 @contextmanager
 def _assert_no_disruption(trial: ClusterUnderTest) -> Iterator[None]:
     """Check that clients can write and log in throughout, and that no node fails over."""
-    release, refusals = _release(trial), Counter[str]()
+    release = _release(trial)
+    refusals = Counter[str]()
 
     def log_in(stop_event: threading.Event) -> None:
         while not stop_event.wait(0.5):
@@ -116,7 +118,8 @@ def _assert_no_disruption(trial: ClusterUnderTest) -> Iterator[None]:
     def epochs() -> set[str]:
         return {each["cluster_current_epoch"] for each in _cluster_infos(trial)}
 
-    pods, before = set(release.pods().values()), epochs()
+    pods = set(release.pods().values())
+    before = epochs()
     with trial.under_write_load(), run_in_thread(log_in):
         yield
         # Established links outlive their credentials, so make the replicas reconnect.

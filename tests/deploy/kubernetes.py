@@ -96,8 +96,11 @@ class Release:
         self, namespace: Namespace, release: str = "cache", chart: Path = CHART, alias: str = ""
     ) -> None:
         name = f"{release}-{alias}" if alias else release
-        self._namespace, self._release, self._name = namespace, release, name
-        self._chart, self._value_prefix = str(chart), alias and f"{alias}."
+        self._namespace = namespace
+        self._release = release
+        self._name = name
+        self._chart = str(chart)
+        self._value_prefix = alias and f"{alias}."
         self._kubectl = namespace.kubectl
         self.image = namespace.image
         self._labels = (
@@ -137,7 +140,9 @@ class Release:
 
     def prepare(self, setup: Setup) -> list[str]:
         """Start watching the pods, and return the options that configure the chart for `setup`."""
-        self.setup, self._pod_objects, self._restarts = setup, {}, {}
+        self.setup = setup
+        self._pod_objects = {}
+        self._restarts = {}
         self._expected_crash_count = 0
         self._watch()
         repository, _, tag = self._namespace.image.rpartition(":")
@@ -293,7 +298,8 @@ class Release:
     def pods(self) -> Mapping[int, Pod]:
         pods = {}
         for name, found in self._pod_objects.items():
-            status, number = found["status"], int(name.rpartition("-")[2])
+            status = found["status"]
+            number = int(name.rpartition("-")[2])
             (container,) = _node_statuses(found) or [{"state": {}}]
             running = container["state"].get("running")
             if running and "podIP" in status and "deletionTimestamp" not in found["metadata"]:
@@ -301,7 +307,8 @@ class Release:
                 zone = found["metadata"]["labels"].get("topology.kubernetes.io/zone", machine)
                 # The API rounds down to seconds, so durations measured from here are overestimated.
                 started_at = datetime.fromisoformat(running["startedAt"]).timestamp()
-                address, is_ready = Address(status["podIP"], 6379), container["ready"]
+                address = Address(status["podIP"], 6379)
+                is_ready = container["ready"]
                 pods[number] = Pod(number, address, machine, zone, started_at, is_ready)
         return pods
 
@@ -391,7 +398,8 @@ class Release:
     def kill(self, number: int) -> None:
         """Send SIGKILL to the processes in the container of a node."""
         (status,) = _node_statuses(self._pod_objects[f"{self._name}-{number}"])
-        container_id, has_killed = status["containerID"].rpartition("/")[2], False
+        container_id = status["containerID"].rpartition("/")[2]
+        has_killed = False
         for path in Path("/proc").glob("[0-9]*"):
             with suppress(FileNotFoundError, ProcessLookupError):  # The process has exited.
                 if container_id in (path / "cgroup").read_text():
@@ -423,10 +431,12 @@ class Release:
     @contextmanager
     def pod_address_reused(self, number: int, *, has_secret: bool) -> Iterator[Address]:
         assert self._namespace.sandbox is not None
-        pod, found = self.pods()[number], self._pod_objects[f"{self._name}-{number}"]
+        pod = self.pods()[number]
+        found = self._pod_objects[f"{self._name}-{number}"]
         # Another scope has the same effect as another secret.
         scope = f"@{self._name}.{self._namespace.name}" if has_secret else "another"
-        node, shared = found["spec"]["containers"][0], ("config", "credentials")
+        node = found["spec"]["containers"][0]
+        shared = ("config", "credentials")
         container: dict[str, object] = {
             "name": "node",
             "image": self._namespace.image,

@@ -40,13 +40,15 @@ class ProcessDeployment:
     node_timeout_ms = 2_000
 
     def __init__(self, directory: Path, name: str = "cache") -> None:
-        self._directory, self._name = directory, name
+        self._directory = directory
+        self._name = name
         self.setup = Setup()
         self._exits = ExitStack()
         self._hosts = cycle(_HOSTS)
         self._pods: dict[int, Pod] = {}
         self._processes: dict[int, RunningProcess] = {}
-        self._port = self._http_port = 0
+        self._port = 0
+        self._http_port = 0
 
     def access(self, user: str = "admin") -> ConnectionOptions:
         """Return the same credentials for all users, since only the chart defines them."""
@@ -56,7 +58,8 @@ class ProcessDeployment:
         reserved = [reserve_port(), reserve_port()]
         for each in reserved:
             self._exits.callback(each.release)
-        self.setup, (self._port, self._http_port) = setup, (each.port for each in reserved)
+        self.setup = setup
+        (self._port, self._http_port) = (each.port for each in reserved)
         self._start(range(setup.node_count))
         wait_for(self.all_pods_ready)
 
@@ -136,7 +139,8 @@ class ProcessDeployment:
     @contextmanager
     def pod_address_reused(self, number: int, *, has_secret: bool) -> Iterator[Address]:
         address = self._pods[number].address
-        name, home = f"{self._name}-stranger-{has_secret}", Address("127.0.0.9", self._port)
+        name = f"{self._name}-stranger-{has_secret}"
+        home = Address("127.0.0.9", self._port)
         args = ["--cluster-shards", "1", "--cluster-replicas", "0"]
         args += ["--cluster-secret", _SECRET if has_secret else _SECRET[::-1]]
         foreign_node = self._fork(name, home, [*args, "--cluster-join", home.host])

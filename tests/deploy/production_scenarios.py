@@ -111,6 +111,13 @@ def restore(trial: ClusterUnderTest) -> None:
 
 
 PRODUCTION_SCENARIOS: Final = (
-    *(lost_host, rolling_upgrade, scale_out, scale_in, lost_volume, crash_loop),
-    *(broken_image, drained_host, restore),
+    lost_host,
+    rolling_upgrade,
+    scale_out,
+    scale_in,
+    lost_volume,
+    crash_loop,
+    broken_image,
+    drained_host,
+    restore,
 )

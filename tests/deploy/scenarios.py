@@ -78,10 +78,12 @@ def delete_all(trial: ClusterUnderTest) -> None:
 
 def outdated_pod_returns_first(trial: ClusterUnderTest) -> None:
     """Delete both pods of a shard, one after the other. The first one also returns first."""
-    deployment, (shard, *_) = trial.deployment, trial.shards()
+    deployment = trial.deployment
+    (shard, *_) = trial.shards()
     primary, replica = shard.pods
     own = [key for key in trial.keys if key_slot(key.encode()) in shard.line.slots]
-    added, deleted = [f"{{{own[0]}}}:{number}" for number in range(1000)], own[:100]
+    added = [f"{{{own[0]}}}:{number}" for number in range(1000)]
+    deleted = own[:100]
     with ExitStack() as replica_absence:
         replica_absence.enter_context(deployment.pod_kept_down(replica.number))
         with trial.connect(primary.address) as node:
@@ -258,7 +260,8 @@ def backup(trial: ClusterUnderTest) -> None:
     """Take a backup while slots migrate and a client alternately increments counters on two
     shards.
     """
-    deployment, longest_s = trial.deployment, 0.0
+    deployment = trial.deployment
+    longest_s = 0.0
 
     def raise_counters(stop_event: threading.Event) -> None:
         nonlocal longest_s
@@ -336,7 +339,8 @@ def write_past_maxmemory(trial: ClusterUnderTest) -> None:
     """Write far more than fits into memory, while a replica does a full sync from a primary at its
     limit.
     """
-    written_bytes, refused = 0, set[str]()
+    refused = set[str]()
+    written_bytes = 0
 
     def write(stop_event: threading.Event) -> None:
         nonlocal written_bytes
@@ -394,24 +398,27 @@ def reinstall(trial: ClusterUnderTest) -> None:
 
 _ROTATIONS: Final = (rotate_passwords, rotate_cluster_secret, rotate_certificates)
 _TLS_SCENARIOS: Final = (
-    *(tls, *_ROTATIONS, users, restore_from, pod_additions),
-    *(dependency, argo_cd_sync),
+    tls,
+    *_ROTATIONS,
+    users,
+    restore_from,
+    pod_additions,
+    dependency,
+    argo_cd_sync,
 )
 #: The scenarios of a setup share a cluster, in this order.
 SUITES: Final[Mapping[str, tuple[Setup, Sequence[Scenario]]]] = {
     "volumes": (
         Setup(),
         (
-            *(crash, upgrade, drain, delete_all, lose_volume, lose_two_volumes, lose_shard),
-            *(
-                reshape,
+            crash, upgrade, drain, delete_all, lose_volume, lose_two_volumes, lose_shard,
+            reshape,
                 overlapping_reshapes,
                 upgrade_while_growing,
                 shrink_without_capacity,
                 backup,
                 address_reuse,
-            ),
-            *(outdated_pod_returns_first, invalid_upgrade, reinstall, write_past_maxmemory),
+            outdated_pod_returns_first, invalid_upgrade, reinstall, write_past_maxmemory,
         ),
     ),
     "no-volumes": (Setup(has_volumes=False), (upgrade, drain, delete_all, write_past_maxmemory)),
@@ -434,7 +441,7 @@ SUITES: Final[Mapping[str, tuple[Setup, Sequence[Scenario]]]] = {
     "durable-3x2": (Setup(replicas=2, is_durable=True), (lose_two_volumes, lose_shard)),
     "tls": (Setup(has_tls=True), _TLS_SCENARIOS),
     "production": (Setup(has_tls=True), PRODUCTION_SCENARIOS),
-}
+}  # fmt: skip
 #: These scenarios need dedicated machines, the sandbox's object store, or the cluster's DNS.
 SANDBOX_ONLY_SCENARIOS: Final = (
     drain,

@@ -44,7 +44,8 @@ def test_cluster_await_restore_rejects_clients_and_restores_only_once(
     monkeypatch: pytest.MonkeyPatch,
     is_durable: bool,
 ) -> None:
-    admin, backups = deployment.admin, str(tmp_path / "backups")
+    admin = deployment.admin
+    backups = str(tmp_path / "backups")
     deployment.install(Setup(1, 0))
     deployment.call("SET", "key", "saved")
     deployment.call("FT.CREATE", "index", "SCHEMA", "title", "TEXT")

@@ -69,8 +69,15 @@ def test_chart_app_user_has_permissions_for_redis_py_and_cache(node: Address) ->
 @pytest.mark.parametrize("user", ["app", "backup", "metrics"])
 def test_chart_non_admin_users_cannot_reconfigure_cluster(node: Address, user: str) -> None:
     denied = [
-        *("CONFIG SET maxmemory 1", "CONFIG GET *", "ACL SETUSER app +@all", "CLUSTER SHAPE 2 0"),
-        *("CLUSTER FAILOVER", "CLUSTER RESET", "REPLICAOF NO ONE", "FLUSHALL", "SHUTDOWN"),
+        "CONFIG SET maxmemory 1",
+        "CONFIG GET *",
+        "ACL SETUSER app +@all",
+        "CLUSTER SHAPE 2 0",
+        "CLUSTER FAILOVER",
+        "CLUSTER RESET",
+        "REPLICAOF NO ONE",
+        "FLUSHALL",
+        "SHUTDOWN",
         *(() if user == "app" else ("GET key", "SET key value")),
         *(() if user == "backup" else ("PSYNC ? -1", "CLIENT PAUSE 1")),
     ]

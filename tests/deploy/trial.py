@@ -163,7 +163,8 @@ class ClusterUnderTest:
     def check(self) -> None:
         """Run the health checks that follow every scenario."""
         self.settle()
-        setup, shards = self.deployment.setup, self.shards()
+        setup = self.deployment.setup
+        shards = self.shards()
         assert [len(shard.pods) for shard in shards] == [setup.replicas + 1] * setup.shards
         crowded = [shard for shard in shards if len({pod.zone for pod in shard.pods}) == 1]
         # Kubernetes may have put too many pods into one zone.
@@ -189,7 +190,8 @@ class ClusterUnderTest:
     ) -> list[Reply]:
         """Send a command for each key to its primary; the replies are in no particular order."""
         seed = self.addresses()[0]
-        topology, by_owner = Topology([seed]), defaultdict(list)
+        topology = Topology([seed])
+        by_owner = defaultdict(list)
         topology.update_from_cluster_slots(self.call(seed, "CLUSTER", "SLOTS"), seed.host)
         for key in keys:
             by_owner[topology.owner(key_slot(key.encode()))].append(make_command(key))
@@ -254,7 +256,8 @@ class ClusterUnderTest:
             self.count(
                 "writes lost", self.count_missing_keys(keys.acknowledged_keys), limit, written
             )
-            errors, detail = client.errors.total(), str(dict(client.errors) or "")
+            errors = client.errors.total()
+            detail = str(dict(client.errors) or "")
             self.count("error replies", errors, 0 if is_planned else None, detail)
             self.time("longest pause", keys.longest_write_s, 0.5 if is_planned else None)
 

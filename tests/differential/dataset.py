@@ -50,7 +50,8 @@ def dump_dataset(client: RawClient) -> dict[KeyAspect, object]:
     commands = [args for select in selects for args in (select, [b"KEYS", b"*"], [b"DBSIZE"])]
     replies = client.pipeline(commands)
     for database in range(DATABASE_COUNT):
-        listing, size = replies[database * 3 + 1], replies[database * 3 + 2]
+        listing = replies[database * 3 + 1]
+        size = replies[database * 3 + 2]
         aspects[database, b"", "DBSIZE"] = size
         if isinstance(listing.value, tuple) and listing.value:
             keys = sorted(reply.text for reply in listing.value)
@@ -61,7 +62,8 @@ def dump_dataset(client: RawClient) -> dict[KeyAspect, object]:
 
 
 def _scan(client: RawClient) -> list[bytes]:
-    cursor, found = b"0", set[bytes]()
+    cursor = b"0"
+    found = set[bytes]()
     for _ in range(10_000):
         page = client.call("SCAN", cursor, "COUNT", 7).items
         cursor = page[0].text

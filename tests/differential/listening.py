@@ -23,9 +23,17 @@ from .shrink import shrink
 CLIENT_PROTOCOLS: Final = (2, 3, 2, 3)
 _PUSH_TYPES: Final = frozenset(
     {
-        *(b"message", b"pmessage", b"smessage", b"invalidate", b"tracking-redir-broken"),
-        *(b"subscribe", b"unsubscribe", b"psubscribe", b"punsubscribe"),
-        *(b"ssubscribe", b"sunsubscribe"),
+        b"message",
+        b"pmessage",
+        b"smessage",
+        b"invalidate",
+        b"tracking-redir-broken",
+        b"subscribe",
+        b"unsubscribe",
+        b"psubscribe",
+        b"punsubscribe",
+        b"ssubscribe",
+        b"sunsubscribe",
     }
 )
 _UNSUBSCRIBE_TYPES: Final = frozenset({b"unsubscribe", b"punsubscribe", b"sunsubscribe"})

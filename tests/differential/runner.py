@@ -258,7 +258,8 @@ def find_differences(
         difference = pair.run_episode(steps, protocol)
         if difference is not None and difference.command_name not in found:
             shortest = pair.shrink_difference(difference, protocol)
-            found[difference.command_name] = found[shortest.command_name] = shortest
+            found[difference.command_name] = shortest
+            found[shortest.command_name] = shortest
             deadline_s = min(deadline_s, time.monotonic() + SHRINK_SECONDS)
         played += len(steps)
         episode += 1

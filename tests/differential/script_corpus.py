@@ -68,7 +68,9 @@ RECIPE_CASES: Final = [
                 "EVAL",
                 "local v = redis.call('get', KEYS[1]) if v == ARGV[1] then "
                 "redis.call('set', KEYS[1], ARGV[2]) return v end return false",
-                *(1, "k", *words),
+                1,
+                "k",
+                *words,
             )
             for words in ((4, 6), (5, 6), (6, 7))
         ),

@@ -36,14 +36,21 @@ _CHOICES: Final = {
 }
 _KEYS: Final = sorted({*_CHOICES["L"], *_CHOICES["Z"]})
 _BLOCKING_TEMPLATES: Final = (
-    *("BLPOP L T", "BRPOP L L T", "BLPOP L L L T", "BLMOVE L L E E T", "BRPOPLPUSH L L T"),
-    *("BLMPOP T 2 L L E COUNT 2", "BZPOPMIN Z T", "BZPOPMAX Z Z T", "BZMPOP T 1 Z MIN"),
+    "BLPOP L T",
+    "BRPOP L L T",
+    "BLPOP L L L T",
+    "BLMOVE L L E E T",
+    "BRPOPLPUSH L L T",
+    "BLMPOP T 2 L L E COUNT 2",
+    "BZPOPMIN Z T",
+    "BZPOPMAX Z Z T",
+    "BZMPOP T 1 Z MIN",
 )
 _OTHER_TEMPLATES: Final = (
-    *("LPUSH L V", "RPUSH L V", "RPUSH L V V", "ZADD Z V V", "ZADD Z V V V V", "LMOVE L L E E"),
-    *("DEL L", "DEL L Z", "RENAME L L", "COPY L L DB 1", "ZUNIONSTORE Z 1 Z", "SORT L STORE L"),
-    *("LPOP L 3", "ZPOPMIN Z 3", "LLEN L", "PUBLISH channel V", "PEXPIRE L 9999999", "DBSIZE"),
-)
+    "LPUSH L V", "RPUSH L V", "RPUSH L V V", "ZADD Z V V", "ZADD Z V V V V", "LMOVE L L E E",
+    "DEL L", "DEL L Z", "RENAME L L", "COPY L L DB 1", "ZUNIONSTORE Z 1 Z", "SORT L STORE L",
+    "LPOP L 3", "ZPOPMIN Z 3", "LLEN L", "PUBLISH channel V", "PEXPIRE L 9999999", "DBSIZE",
+)  # fmt: skip
 #: Runs each of its arguments as a command, and returns the replies.
 _SCRIPT: Final = """
 local replies = {}

@@ -61,8 +61,10 @@ def test_command_mutation_never_introduces_short_ttl() -> None:
         assert mutate_command([b"SET", b"a", b"b"], random)[0] == b"SET"
 
 
-ARRAY_AB, ARRAY_BA = array(bulk("a"), bulk("b")), array(bulk("b"), bulk("a"))
-PAIRS, SAME_PAIRS = array(*ARRAY_AB.items, *ARRAY_BA.items), array(*ARRAY_BA.items, *ARRAY_AB.items)
+ARRAY_AB = array(bulk("a"), bulk("b"))
+ARRAY_BA = array(bulk("b"), bulk("a"))
+PAIRS = array(*ARRAY_AB.items, *ARRAY_BA.items)
+SAME_PAIRS = array(*ARRAY_BA.items, *ARRAY_AB.items)
 COMPARATOR_CASES = [
     (match_exactly, ARRAY_AB, ARRAY_BA, False),
     (match_unordered, ARRAY_AB, ARRAY_BA, True),
@@ -140,7 +142,8 @@ class _FakeCounterServer:
     def reply(self, command: Sequence[bytes]) -> Reply:
         if command[0] != b"INCR":
             return bulk("")
-        count = self.counts[command[1]] = self.counts.get(command[1], 0) + 1
+        count = self.counts.get(command[1], 0) + 1
+        self.counts[command[1]] = count
         return integer(count + (self.is_buggy and command[1] == b"b" and count >= 5))
 
 

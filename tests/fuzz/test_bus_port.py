@@ -236,7 +236,8 @@ def test_idle_and_slow_bus_connections_do_not_lock_out_members(
     nodes: list[Node], seed: int
 ) -> None:
     random = Random(f"idle {seed}")
-    victim, epoch = nodes[2], nodes[2].cluster_info()["cluster_current_epoch"]
+    victim = nodes[2]
+    epoch = nodes[2].cluster_info()["cluster_current_epoch"]
     first_rss_bytes = resident_bytes(victim.pid)
     ping = encode(messages.Ping(unknown_node_header(random)))
     with contextlib.ExitStack() as stack:
@@ -264,7 +265,8 @@ def test_idle_and_slow_bus_connections_do_not_lock_out_members(
 def test_unknown_bus_peer_that_pings_without_reading_is_disconnected(
     nodes: list[Node], seed: int
 ) -> None:
-    victim, ping = nodes[2], encode(messages.Ping(unknown_node_header(Random(f"deaf {seed}"))))
+    victim = nodes[2]
+    ping = encode(messages.Ping(unknown_node_header(Random(f"deaf {seed}"))))
     first_rss_bytes = resident_bytes(victim.pid)
     sent_bytes = 0
     with connect(victim) as link, contextlib.suppress(ConnectionError):

@@ -39,13 +39,15 @@ def _store_bitmap(node: MemoryNode, key: str, rng: Random, sizes: tuple[int, ...
 
 
 def test_bitcount_and_bitpos_match_search_in_digits(seed: int, pytestconfig: pytest.Config) -> None:
-    rng, node = Random(seed), node_without_effect_recording()
+    rng = Random(seed)
+    node = node_without_effect_recording()
     for _ in range(pytestconfig.option.fuzz_inputs // 4):
         digits = _store_bitmap(node, "key", rng, (3, 40, 600, 9000))
         unit, width = rng.choice((("BIT", 1), ("BYTE", 8)))
         start = rng.choice((0, rng.randrange(len(digits) // width + 2), 2**63 - 1))
         end = rng.choice((rng.randrange(len(digits) // width + 2), 2**63 - 1))
-        first, stop = start * width, (end + 1) * width
+        first = start * width
+        stop = (end + 1) * width
         assert node.call("BITCOUNT", "key", start, end, unit) == digits.count("1", first, stop)
         for bit in "01":
             assert node.call("BITPOS", "key", bit, start, end, unit) == digits.find(
@@ -54,7 +56,8 @@ def test_bitcount_and_bitpos_match_search_in_digits(seed: int, pytestconfig: pyt
 
 
 def test_bitop_matches_operation_on_each_bit(seed: int, pytestconfig: pytest.Config) -> None:
-    rng, node = Random(seed), node_without_effect_recording()
+    rng = Random(seed)
+    node = node_without_effect_recording()
     for _ in range(pytestconfig.option.fuzz_inputs // 8):
         operation = rng.choice([*_BIT_FUNCTIONS])
         keys = "abcd"[: 1 if operation == "NOT" else rng.randrange(2, 5)]
@@ -97,7 +100,8 @@ def test_hyperloglogs_are_merged_and_counted_as_in_pure_python(
 
 
 def test_scan_matches_patterns_like_glob_match(seed: int, pytestconfig: pytest.Config) -> None:
-    rng, node = Random(seed), node_without_effect_recording()
+    rng = Random(seed)
+    node = node_without_effect_recording()
     members = {bytes(rng.choices(b"aab*]\0\xff", k=rng.randrange(6))) for _ in range(60)}
     node.call("SADD", "set", *members)
     parts = (*b"a b * * * ? ? [ ] ^ - \\ \xff \0 [a-b] [^a] [*] [] \\*".split(b" "), b"*" * 300)

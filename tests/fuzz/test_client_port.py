@@ -64,7 +64,8 @@ def response_to(server: ServerProcess, parts: list[bytes]) -> bytes:
 
 def assert_same_response(ours: ServerProcess, theirs: ServerProcess, parts: list[bytes]) -> None:
     """Send the same packets to both; the failure shows all bytes of both answers."""
-    our_answer, their_answer = response_to(ours, parts), response_to(theirs, parts)
+    our_answer = response_to(ours, parts)
+    their_answer = response_to(theirs, parts)
     # Redis 8 leaves this out if there are no arguments.
     their_answer = their_answer.replace(b", with args beginning with: \r\n", b"\r\n")
     if our_answer != their_answer:

@@ -62,8 +62,12 @@ if is_reply == 'yes' and deepest < 100 then return value end
 return {table.concat(out, ' '), select(2, pcall(json.encode, value))}
 """
 _SETTINGS = (
-    *(b"decode_invalid_numbers off", b"encode_invalid_numbers on", b"encode_invalid_numbers null"),
-    *(b"encode_sparse_array on", b"encode_number_precision 3", b"decode_array_with_array_mt on"),
+    b"decode_invalid_numbers off",
+    b"encode_invalid_numbers on",
+    b"encode_invalid_numbers null",
+    b"encode_sparse_array on",
+    b"encode_number_precision 3",
+    b"decode_array_with_array_mt on",
     *(b"%bcode_max_depth %d" % (way, most) for way in (b"en", b"de") for most in (1, 2, 31, 32)),
 )
 _CHANGES = (b"metatable", b"function", b"shared", b"hole", b"emptied", b"resp3", *[b""] * 12)
@@ -75,7 +79,10 @@ _ODD_JSON_SCALARS = b"01 -01 0x1F 0X1p2 1. 1.e2 .5 +1 - 1e 1e+ inf -inf NaN -nan
 _STRING_PARTS = (
     *b"a b c ok / \\/ \\\\ \\n \\b \\f \\r \\t \\u0000 \\u007f \\u0080 \\u07FF \\u0800".split(),
     *b'\\" \\uffff \\ud83d\\ude00 \\uDBFF\\uDFFF \xc3\xab \xff \xc0\x80 \xed\xa0\x80'.split(),
-    *(b"\x01", b"\x7f", b"\r\n", b" "),
+    b"\x01",
+    b"\x7f",
+    b"\r\n",
+    b" ",
 )
 _ODD_STRING_PARTS = b"\\ \\x \\u \\u12 \\u12g4 \\ud800 \\udc00 \\ud800\\u0041 \\ud800\\ \0".split()
 #: The depths around the limits of the core and of the libraries.
@@ -89,7 +96,8 @@ def _json_string(rng: Random) -> bytes:
 
 
 def _json_value(rng: Random, depth: int) -> bytes:
-    space, chance = rng.choice((b"", b"", b" ", b"\r\n\t")), rng.random()
+    space = rng.choice((b"", b"", b" ", b"\r\n\t"))
+    chance = rng.random()
     if depth and chance < 0.6:
         items = [_json_value(rng, depth - 1) for _ in range(rng.randrange(5))]
         if chance < 0.35:
@@ -113,7 +121,8 @@ def _packed_string(rng: Random) -> bytes:
 
 
 def _packed_value(rng: Random, depth: int) -> bytes:
-    chance, size = rng.random(), rng.randrange(5)
+    chance = rng.random()
+    size = rng.randrange(5)
     if depth and chance < 0.6:
         items = [_packed_value(rng, depth - 1) for _ in range(size)]
         if chance < 0.4:
@@ -154,7 +163,8 @@ def _random_text(rng: Random, is_json: bool) -> bytes:
 
 def _assert_same_replies(ours: _Server, reference: _Server, rng: Random, count: int) -> None:
     for _ in range(count):
-        is_json, protocol = rng.random() < 0.6, rng.choice((2, 3))
+        is_json = rng.random() < 0.6
+        protocol = rng.choice((2, 3))
         args = [b"json" if is_json else b"packed", _random_text(rng, is_json)]
         args.append(b" ".join(rng.sample(_SETTINGS, rng.choice((0, 0, 0, 1, 2)))))
         args += rng.choice(_CHANGES), rng.choice((b"yes", b"no", b"no"))
@@ -242,7 +252,9 @@ def test_running_out_of_memory_during_conversion_only_fails_script(
     monkeypatch.setattr(interpreter, "MEMORY_MAX_BYTES", 4 * _MEGABYTE)
     # The headroom must cover the allocator's free lists and the arguments of the next script.
     monkeypatch.setattr(interpreter, "_MEMORY_HEADROOM_BYTES", 2 * _MEGABYTE)
-    rng, server, failures = Random(seed), _server_of(node_without_effect_recording()), 0
+    rng = Random(seed)
+    server = _server_of(node_without_effect_recording())
+    failures = 0
     rounds = pytestconfig.option.fuzz_inputs // 50 + 20
     for _ in range(rounds):
         size = rng.choice((10, rng.randrange(1, 60_000)))

@@ -57,9 +57,11 @@ class _RandomWorkload:
     """A node, and random operations that change its data."""
 
     def __init__(self, random: Random, families: list[str]) -> None:
-        self.random, self._families = random, families
+        self.random = random
+        self._families = families
         self.node = MemoryNode(maxmemory=_MAXMEMORY, maxmemory_policy="allkeys-lru")
-        self.machine, self.keyspace = self.node.machine, self.node.machine.keyspace
+        self.keyspace = self.node.machine.keyspace
+        self.machine = self.node.machine
         self.node.session.may_block = False
         self._stream = self.machine.parts.construct(CommandReplayer, ClientKind.MASTER)
         self._import: SlotImport | None = None
@@ -67,7 +69,8 @@ class _RandomWorkload:
 
     def fill(self) -> None:
         """Create values of a few families for later commands to work on."""
-        random, call = self.random, self.node.call
+        random = self.random
+        call = self.node.call
         self._chosen_families = random.sample(self._families, 3)
         self.node.set_effect_recording(random.random() < 0.3)
         call("SELECT", 0)
@@ -110,7 +113,8 @@ class _RandomWorkload:
 
     def _run_commands(self, count: int) -> None:
         random = self.random
-        owner, tag = random.choice(self._chosen_families), random.choice(_TAGS)
+        owner = random.choice(self._chosen_families)
+        tag = random.choice(_TAGS)
         family = "generic" if random.random() < 0.1 else owner
         names = {key: b"{%b}%b:%b" % (tag, owner.encode(), key) for key in KEYS}
         for batch in draw_batches(family, random, count):
@@ -219,7 +223,8 @@ def _load_contents(node: MemoryNode, file: bytes) -> dict[object, object]:
         reader.feed(file)
         reader.finish()
     else:
-        replay, log = machine.parts.construct(CommandReplayer, ClientKind.MASTER), AofReader(0)
+        replay = machine.parts.construct(CommandReplayer, ClientKind.MASTER)
+        log = AofReader(0)
         commands = [*log.feed(file)]
         while more := log.finish():
             commands += more
@@ -240,7 +245,8 @@ def _take_snapshots(seed: int, families: list[str], count: int) -> Iterator[tupl
         preload_module(family)
     random = Random(seed)
     workload = _RandomWorkload(random, families)
-    snapshots, keyspace = workload.machine.snapshots, workload.keyspace
+    snapshots = workload.machine.snapshots
+    keyspace = workload.keyspace
     snapshots.set_spill_function(lambda block: lambda: block)
     while count:
         workload.fill()
@@ -251,14 +257,16 @@ def _take_snapshots(seed: int, families: list[str], count: int) -> Iterator[tupl
             atomic_chunks = encode_snapshot_chunks(keyspace, RdbMetadata(), functions=functions)
         else:
             atomic_chunks = encode_dataset_as_commands(keyspace, functions)
-        expected, chunks = b"".join(atomic_chunks), list[bytes]()
+        expected = b"".join(atomic_chunks)
+        chunks = list[bytes]()
         snapshot = snapshots.start_snapshot(
             RdbLayout(RdbMetadata(), functions=functions) if is_rdb else CommandLayout(functions),
             tuple,
             large_value_bytes=random.choice((0, 500, 20_000, 1 << 30)),
         )
         snapshot.chunk_bytes = random.choice((1, 1000))
-        ends_early, pace = random.random() < 0.2, random.choice((1, 5, 30))
+        ends_early = random.random() < 0.2
+        pace = random.choice((1, 5, 30))
         while not (snapshot.is_output_fully_taken or snapshot.is_aborted):
             workload.run_random_operation()
             for _ in range(random.randrange(2 * pace + len(chunks) // 10)):
@@ -293,13 +301,12 @@ def test_no_command_modifies_key_before_running_snapshot_saves_it(
     """Start a new snapshot for each request. In the test above, most keys have already been saved
     because of an earlier request.
     """
-    random, node, loader = (
-        Random(seed),
-        node_without_effect_recording(maxmemory="100kb"),
-        node_without_effect_recording(),
-    )
+    random = Random(seed)
+    node = node_without_effect_recording(maxmemory="100kb")
+    loader = node_without_effect_recording()
     node.session.may_block = False
-    keyspace, metadata = node.machine.keyspace, RdbMetadata()
+    keyspace = node.machine.keyspace
+    metadata = RdbMetadata()
     for _ in range(count // 10):
         node.call("FLUSHALL")
         for batch in draw_batches(family, random, 40):

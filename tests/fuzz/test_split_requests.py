@@ -56,16 +56,20 @@ def draw_input(rng: Random) -> bytes:
 
 
 def expected_output(data: bytes) -> bytes:
-    parser, output, stored = ExactParser(is_unauthenticated=True), b"", b"initial"
+    parser = ExactParser(is_unauthenticated=True)
+    output = b""
+    stored = b"initial"
     parser.feed(data)
     try:
         while args := parser.next_request(_BULK_MAX_BYTES):
             if args == _LOGIN:
-                parser.is_unauthenticated, output = False, OK
+                parser.is_unauthenticated = False
+                output = OK
             elif parser.is_unauthenticated:
                 output += error(b"NOAUTH Authentication required.")
             elif args[0].endswith(b"SET"):
-                stored, output = args[-1], output + OK
+                stored = args[-1]
+                output = output + OK
             else:
                 output += bulk(args[1] if args[0] == b"ECHO" else stored)
     except ProtocolError as failure:
@@ -76,7 +80,8 @@ def expected_output(data: bytes) -> bytes:
 def actual_output(plane: DataPlane, data: bytes, rng: Random, *, uses_tls: bool) -> bytes:
     plane.machine.keyspace.database(0).set(b"k", b"initial")
     ours, theirs = open_tls_pair() if uses_tls else socket.socketpair()
-    session, output = plane.add_client(ours), bytearray()
+    session = plane.add_client(ours)
+    output = bytearray()
     if uses_tls:
         data = theirs.codec.encrypt(data)  # type: ignore[attr-defined]
 

@@ -112,13 +112,12 @@ def test_values_are_identical_after_replication_dump_rdb_and_aof_rewrite(
     Computing a digest merges a t-digest's buffered values, so both nodes compute one after each
     request.
     """
-    random, node, replica, other = (
-        Random(seed),
-        _primary("300kb"),
-        _ReplayingNode(),
-        _ReplayingNode(),
-    )
-    keyspace, has_own_type = node.machine.keyspace, False
+    random = Random(seed)
+    node = _primary("300kb")
+    replica = _ReplayingNode()
+    other = _ReplayingNode()
+    keyspace = node.machine.keyspace
+    has_own_type = False
     for _ in range(rounds // (2 if family in FAMILIES_WITH_TYPES else 8)):
         node.call("FLUSHALL")
         for batch in draw_batches(family, random, _REQUESTS_PER_ROUND):
@@ -155,7 +154,9 @@ def test_accounted_memory_of_extension_value_matches_allocation(
     family: str, seed: int, rounds: int
 ) -> None:
     """Deleting a key frees about as much memory as was counted for it."""
-    random, node, measured = Random(seed), _primary("2mb"), 0
+    random = Random(seed)
+    node = _primary("2mb")
+    measured = 0
     node.set_effect_recording(False)
     for number in range(rounds):
         node.call("DEL", *KEYS)
@@ -174,7 +175,8 @@ def test_accounted_memory_of_extension_value_matches_allocation(
             before = _memory_usage(node)
             node.send_undecoded([b"DEL", key])
             after = _memory_usage(node)
-            freed, counted = before[0] - after[0], before[1] - after[1]
+            freed = before[0] - after[0]
+            counted = before[1] - after[1]
             assert freed < 1.15 * counted + 100
             # Python shares all one-byte strings, which the accounting ignores.
             assert counted < 4 * freed + 1000

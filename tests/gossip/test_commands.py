@@ -152,7 +152,8 @@ def test_every_cluster_command_has_handler() -> None:
 
 def test_replicate_no_one_turns_replica_into_empty_primary_of_new_shard() -> None:
     world = World().cluster(3, 1)
-    replica, primary = world.sims["D"], world.sims["A"]
+    replica = world.sims["D"]
+    primary = world.sims["A"]
     assert replica.myself.shard_id == primary.myself.shard_id
     assert replica.run_command(commands.Replicate(None)) == commands.Done()
     assert replica.myself.is_primary
@@ -193,7 +194,9 @@ def test_light_publish_is_not_sent_to_node_that_has_not_identified_sender() -> N
 
 def test_publish_skips_step_only_if_it_is_light_unfiltered_and_from_member() -> None:
     sim = World().cluster(2).sims["A"]
-    core, link, light = sim.core, sim.view_of("B").inbound_link, Publish(None, b"news", b"hello")
+    core = sim.core
+    link = sim.view_of("B").inbound_link
+    light = Publish(None, b"news", b"hello")
     assert link is not None
     assert core.try_accept_publish(link.link_id, light)
     assert not core.try_accept_publish(link.link_id, evolve(light, header=sim.header()))

@@ -105,7 +105,8 @@ def test_large_cluster_skips_ping_of_peer_that_gossip_reports_alive() -> None:
     state = turn.state
     state.heartbeats.next_random_ping_at = NEVER
     connect_all(state, turn.now)
-    answered_peers, others = state.heartbeats.gossip_order[:60], state.heartbeats.gossip_order[60:]
+    answered_peers = state.heartbeats.gossip_order[:60]
+    others = state.heartbeats.gossip_order[60:]
     for node in state.heartbeats.gossip_order:
         state.heartbeats.liveness.mark_healthy(node.node_id)
     now_s = state.to_unix_ms(turn.now) // 1000
@@ -218,7 +219,8 @@ def test_thirty_nodes_discover_each_other_within_a_second() -> None:
 @pytest.mark.slow
 def test_thirty_nodes_ping_rarely_except_within_their_shard() -> None:
     world = thirty_nodes_that_met_the_first()
-    primary, replica = world.sims["10"], world.sims["11"]
+    primary = world.sims["10"]
+    replica = world.sims["11"]
     primary.run_command_ok(AddSlots(tuple(range(16_384))))
     replica.run_command_ok(Replicate(id_of(primary.name)))
     world.run(5_000)

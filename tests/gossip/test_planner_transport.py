@@ -20,7 +20,9 @@ class EmptyDataStub:
     def replication_offset(self) -> int:
         return 0
 
-    primary_link_down_or_idle_ms = current_primary_silence_ms = total_key_count = replication_offset
+    primary_link_down_or_idle_ms = replication_offset
+    current_primary_silence_ms = replication_offset
+    total_key_count = replication_offset
 
     def may_primary_have_other_data(self) -> bool:
         return False
@@ -138,7 +140,8 @@ def test_light_bus_header_is_sent_only_to_nodes_with_planner() -> None:
 
 
 def test_light_header_message_is_ignored_on_link_with_unidentified_peer() -> None:
-    core, message = start_gossip_core(1), PlanMessage(None, b"news")
+    core = start_gossip_core(1)
+    message = PlanMessage(None, b"news")
     core.step(inputs.LinkAccepted(-1, "10.0.0.2", "10.0.0.1"), 0)
     (order,) = core.run_command(commands.MeetNode("10.0.0.2", 7_000, 17_000), 0)[1].link_actions
     assert isinstance(order, Connect)

@@ -39,7 +39,8 @@ def test_cluster_replies_use_preferred_endpoint_and_list_other_addresses(
     world = World().cluster(2)
     world.sims["B"].configure(hostname="b.example")
     world.run(2_000)
-    core, viewer = world.sims["A"].core, views.ClientViewOptions(endpoint_type=endpoint)
+    core = world.sims["A"].core
+    viewer = views.ClientViewOptions(endpoint_type=endpoint)
     assert ([(8_192, 16_383)], [[host, 6379, B, more]]) in views.slots_view(core, viewer)
     assert views.redirect_address(core, B, viewer) == f"{host or ''}:6379"
     assert f"{B} 10.0.0.2:6379@16379,b.example master" in views.format_cluster_nodes(core, viewer)

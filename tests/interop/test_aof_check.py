@@ -39,7 +39,8 @@ def passes_redis_check_aof(path: Path) -> bool:
 
 @pytest.mark.parametrize("cut", [*range(1, len(VALID_AOF), 7), len(VALID_AOF)])
 def test_dump_checks_and_fixes_truncated_aof_like_redis_check_aof(cut: int, tmp_path: Path) -> None:
-    own, other = tmp_path / "own.aof", tmp_path / "other.aof"
+    own = tmp_path / "own.aof"
+    other = tmp_path / "other.aof"
     for path in (own, other):
         path.write_bytes(VALID_AOF[:cut])
     is_valid, text = check_aof(own)

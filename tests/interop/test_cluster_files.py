@@ -17,8 +17,11 @@ from ..support.servers import ServerProcess, client_of, start_clustrio, start_re
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
 
-MINE, OTHER = "a" * 40, "b" * 40
-FREE, OWN, FOREIGN = b"free", b"own", b"foreign"
+MINE = "a" * 40
+OTHER = "b" * 40
+FREE = b"free"
+OWN = b"own"
+FOREIGN = b"foreign"
 
 
 def write_startup_files(directory: Path) -> None:

@@ -27,9 +27,20 @@ pytestmark = pytest.mark.slow
 MIGRATION = ("CLUSTER", "MIGRATION")
 #: For the second of two primaries, which owns the slots from 8192 on. None of them starts a task.
 REQUESTS = (
-    *("IMPORT", "IMPORT 1", "IMPORT 1 2 3", "IMPORT 2 1", "IMPORT a 1", "IMPORT 0 16384"),
-    *("IMPORT -1 2", "IMPORT 0 10 5 20", "IMPORT 7 7 7 7", "IMPORT 5 20 0 10 30 29"),
-    *("IMPORT 9000 9001", "import 8000 9000", "IMPORT 0 1 9000 9001", "IMPORT" + " 1 1" * 16384),
+    "IMPORT",
+    "IMPORT 1",
+    "IMPORT 1 2 3",
+    "IMPORT 2 1",
+    "IMPORT a 1",
+    "IMPORT 0 16384",
+    "IMPORT -1 2",
+    "IMPORT 0 10 5 20",
+    "IMPORT 7 7 7 7",
+    "IMPORT 5 20 0 10 30 29",
+    "IMPORT 9000 9001",
+    "import 8000 9000",
+    "IMPORT 0 1 9000 9001",
+    "IMPORT" + " 1 1" * 16384,
     *(
         f"{action} {rest}"
         for action in ("STATUS", "cancel", "OTHER")

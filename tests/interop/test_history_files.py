@@ -50,7 +50,8 @@ def shut_down(server: ServerProcess, client: RawClient) -> None:
 def test_redis_and_valkey_load_and_append_to_files_with_data_history(
     start_other: Callable[..., ServerProcess], preamble: str, tmp_path: Path
 ) -> None:
-    directory, aof = ("--dir", str(tmp_path)), ("--appendonly", "yes")
+    directory = ("--dir", str(tmp_path))
+    aof = ("--appendonly", "yes")
     options = (*directory, *aof, "--cluster-enabled", "yes", "--aof-use-rdb-preamble", preamble)
     with start_clustrio(*options) as server, client_of(server) as client:
         client.call("CLUSTER", "ADDSLOTSRANGE", 0, 16_383)

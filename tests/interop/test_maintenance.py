@@ -36,7 +36,8 @@ def test_maintenance_notification_updates_redis_py_slot_cache(
     other = next(f"settled:{n}" for n in range(99) if source.serves(key_slot(b"settled:%d" % n)))
     target = next(node for node in nodes if node is not source)
     with RedisCluster(
-        *("127.0.0.1", source.port),
+        "127.0.0.1",
+        source.port,
         protocol=3,
         # With enabled=True, the test fails if a node doesn't support the subcommand.
         maint_notifications_config=MaintNotificationsConfig(enabled=True),

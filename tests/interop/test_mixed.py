@@ -92,11 +92,10 @@ def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
     with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         first, second, real, replica = nodes
         form_cluster([first, second, real], [(replica, real)])
-        real_id, replica_id = real.node_id, replica.node_id
-        slots, old_epoch = (
-            first.cluster_nodes()[real_id].slots,
-            first.cluster_info()["cluster_current_epoch"],
-        )
+        real_id = real.node_id
+        replica_id = replica.node_id
+        slots = first.cluster_nodes()[real_id].slots
+        old_epoch = first.cluster_info()["cluster_current_epoch"]
         real.kill()
         survivors = [first, second, replica]
         wait_while_pending(
@@ -117,11 +116,10 @@ def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
     with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
         primary, replica, *real = nodes
         form_cluster([primary, *real], [(replica, primary)])
-        primary_id, replica_id = primary.node_id, replica.node_id
-        slots, old_epoch = (
-            real[0].cluster_nodes()[primary_id].slots,
-            replica.cluster_info()["cluster_my_epoch"],
-        )
+        primary_id = primary.node_id
+        replica_id = replica.node_id
+        slots = real[0].cluster_nodes()[primary_id].slots
+        old_epoch = replica.cluster_info()["cluster_my_epoch"]
         # Otherwise the replica may fail over automatically before the command arrives.
         replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
         primary.kill()
@@ -145,7 +143,8 @@ def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
         ours, our_replica, theirs, their_replica, other = nodes
         form_cluster([ours, theirs, other], [(our_replica, ours), (their_replica, theirs)])
         for replica, primary in ((our_replica, ours), (their_replica, theirs)):
-            replica_id, primary_id = replica.node_id, primary.node_id
+            replica_id = replica.node_id
+            primary_id = primary.node_id
             slots = other.cluster_nodes()[primary_id].slots
             replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
             wait_while_pending(
@@ -225,7 +224,8 @@ def test_announced_ip_ports_and_hostname_propagate_in_mixed_cluster() -> None:
 def test_clustrio_and_redis_restart_from_each_others_nodes_conf() -> None:
     redis = "redis-server"
     with LocalCluster(
-        *(3, 1),
+        3,
+        1,
         server={2: redis, 5: redis},
         mode="processes",
         node_timeout_ms=TIMEOUT_MS,

@@ -282,7 +282,8 @@ def fill_slot(node: Node) -> None:
 def contents_of_slot(node: Node) -> list[object]:
     """Return the data that `fill_slot` has written."""
     names = [f"{TAG}{name}" for name in ("string", "volatile", "list", "set", "zset", "hash")]
-    stream, fields = f"{TAG}stream", f"{TAG}fields"
+    stream = f"{TAG}stream"
+    fields = f"{TAG}fields"
     node.call("SELECT", 3)
     other = node.call("GET", f"{TAG}string")
     node.call("SELECT", 0)
@@ -364,7 +365,8 @@ def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: 
             wait_while_pending("a replica is ready", partial(not_synced_reason, replica), nodes)
             # A primary only hands over to a replica that has acknowledged its whole stream.
             primary.wait_for_replicas()
-            replica_id, slots = replica.node_id, primary.myself().slots
+            replica_id = replica.node_id
+            slots = primary.myself().slots
             with contextlib.suppress(OSError):
                 primary.call("SHUTDOWN", "FAILOVER")
             # The next candidate needs the vote of this winner, so it has to know the result too.

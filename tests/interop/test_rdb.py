@@ -126,7 +126,7 @@ def populate_stream(client: RawClient, random: Random, key: bytes, texts: list[b
         client.call("XADD", key, b"%d-%d" % (1000 + number // 3, number + 1), *fields)
     client.call("XGROUP", "CREATE", key, "group", "0")
     for consumer in ("one", "two"):
-        client.call(*("XREADGROUP", "GROUP", "group", consumer, "COUNT", "5"), "STREAMS", key, ">")
+        client.call("XREADGROUP", "GROUP", "group", consumer, "COUNT", "5", "STREAMS", key, ">")
     client.call("XACK", key, "group", "1000-1")
     client.call("XDEL", key, "1000-2")
     client.call("XGROUP", "CREATE", key, "last", "$")

@@ -52,7 +52,8 @@ def start_replicating(replica: RawClient, primary: RawClient) -> None:
 
 
 def is_caught_up(replica: RawClient, primary: RawClient) -> bool:
-    mine, theirs = info(replica), info(primary)
+    mine = info(replica)
+    theirs = info(primary)
     return (
         mine.get("master_link_status") == "up"
         and mine["slave_repl_offset"] == theirs["master_repl_offset"]

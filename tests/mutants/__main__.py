@@ -133,7 +133,8 @@ def format_summary_table(bugs: Sequence[PlantedBug], results: Mapping[str, Mutan
 
 def main() -> int:
     """Run the command."""
-    options, bugs = _parse_options(), read_bugs()
+    options = _parse_options()
+    bugs = read_bugs()
     names = {name for bug in bugs for name in (bug.name, bug.set_name)}
     for name in sorted(set(options.names) - names):
         (closest,) = get_close_matches(name, names, n=1, cutoff=0)

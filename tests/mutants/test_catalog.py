@@ -57,7 +57,8 @@ def test_planted_bug_that_crashes_on_renamed_attribute_does_not_count_as_caught(
 
 
 def test_every_planted_bug_has_unique_name_and_recorded_detection() -> None:
-    counts, recorded = Counter(bug.name for bug in read_bugs()), read_bug_detections().keys()
+    counts = Counter(bug.name for bug in read_bugs())
+    recorded = read_bug_detections().keys()
     problems = [f"Rename one of the bugs named {name}." for name in counts if counts[name] > 1]
     problems += [f"Remove {name} from tests/mutants/caught.toml." for name in recorded - counts]
     problems += [_RECORD_ADVICE.format(name) for name in counts.keys() - recorded]

@@ -16,7 +16,9 @@ def load_config(text: str) -> Config:
 def test_cluster_join_changes_defaults_but_not_explicit_settings() -> None:
     config = load_config("repl-diskless-sync-delay 3\ncluster-join a b:7000 [::1]:7000@9000")
     assert [(seed.host, seed.bus_port) for seed in config.cluster_join] == [
-        *(("a", 0), ("b", 17_000), ("::1", 9_000))
+        ("a", 0),
+        ("b", 17_000),
+        ("::1", 9_000),
     ]
     assert config.cluster_enabled
     assert config.shutdown_on_sigterm == {"failover"}

@@ -33,7 +33,8 @@ def test_first_command_table_is_built_in_small_steps_and_then_cached(request_tex
     for function in vars(command_table).values():
         if hasattr(function, "cache_clear"):
             function.cache_clear()
-    node, request = _node_with_scheduler(), request_text.split()
+    node = _node_with_scheduler()
+    request = request_text.split()
     counts = [_count_calls(node.send_undecoded, request)]
     while is_blocked(node):
         counts.append(_count_calls(node.machine.chores["replies"].step, lambda: True))
@@ -67,7 +68,8 @@ def test_client_that_stops_sending_gets_the_first_command_table_and_later_replie
     node = MemoryNode()
     for name in node.machine.gate.commands_by_name.keys() - {b"COMMAND", b"PING"}:
         del node.machine.gate.commands_by_name[name]
-    plane, (client, server) = DataPlane(node.machine), socket.socketpair()
+    plane = DataPlane(node.machine)
+    (client, server) = socket.socketpair()
     with client, client.makefile("rb") as stream:
         plane.add_client(server)
         client.sendall(b"COMMAND\r\nPING\r\n")

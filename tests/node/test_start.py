@@ -15,18 +15,22 @@ from ..support.platforms import IS_WINDOWS
 
 #: See `node/cluster_mode.py` for how to use these from code that a standalone server loads.
 _CLUSTER_PACKAGES: Final = (
-    *("clustrio.gossip", "clustrio.node.cluster", "clustrio.node.durable"),
-    *("clustrio.node.migration.atomic", "clustrio.node.planner", "clustrio.node.runtime.cluster"),
+    "clustrio.gossip",
+    "clustrio.node.cluster",
+    "clustrio.node.durable",
+    "clustrio.node.migration.atomic",
+    "clustrio.node.planner",
+    "clustrio.node.runtime.cluster",
 )
 #: Large, and either for tools and tests, or for a feature that loads them when it is first used.
 _LAZY_MODULES: Final = (
-    *("asyncio", "concurrent.futures", "email", "http", "hypothesis", "json", "lupa"),
-    *("multiprocessing", "prompt_toolkit", "pytest", "rich", "sqlite3", "unittest"),
-    *("urllib.request", "xml"),
-    *("numpy", "orjson", "re2", "clustrio.extension", "clustrio.node.modules"),
-    *("clustrio.tools", "clustrio.tests"),
+    "asyncio", "concurrent.futures", "email", "http", "hypothesis", "json", "lupa",
+    "multiprocessing", "prompt_toolkit", "pytest", "rich", "sqlite3", "unittest",
+    "urllib.request", "xml",
+    "numpy", "orjson", "re2", "clustrio.extension", "clustrio.node.modules",
+    "clustrio.tools", "clustrio.tests",
     *_CLUSTER_PACKAGES,
-)
+)  # fmt: skip
 _LOADED_BY_TRIO: Final = ["asyncio", "concurrent.futures"] if IS_WINDOWS else []
 _PROGRAM: Final = """
 import sys

@@ -36,6 +36,7 @@ def test_randrange_rejects_empty_range(arguments: tuple[int, ...]) -> None:
 
 
 def test_random_generators_do_not_repeat_64_bit_values() -> None:
-    rng, other = new_secure_rng(), new_secure_rng()
+    rng = new_secure_rng()
+    other = new_secure_rng()
     drawn = [rng.getrandbits(64) for _ in range(3000)] + [other.getrandbits(64) for _ in range(99)]
     assert len(set(drawn)) == len(drawn)

@@ -19,9 +19,9 @@ from clustrio.node.runtime.system.credential_files import WatchedClusterSecrets
 
 _CREATE_FLAGS = os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _INVALID_WINDOWS_FILE_NAMES = [
-    *("C:dump.rdb", "dump.rdb:stream", "dump.rdb::$DATA", "dump.rdb.", "dump.rdb ", ".. ", "a*"),
-    *("NUL", "nul.rdb", "con .tar.gz", "COM1", "lpt\xb2.x", "CONOUT$"),
-]
+    "C:dump.rdb", "dump.rdb:stream", "dump.rdb::$DATA", "dump.rdb.", "dump.rdb ", ".. ", "a*",
+    "NUL", "nul.rdb", "con .tar.gz", "COM1", "lpt\xb2.x", "CONOUT$",
+]  # fmt: skip
 
 
 class WindowsFiles(DiskFiles):
@@ -30,7 +30,8 @@ class WindowsFiles(DiskFiles):
 
 
 def test_file_io_preserves_binary_data_and_line_endings(tmp_path: Path) -> None:
-    path, data = tmp_path / "gr\xf6\xdfe-\u6570\u636e", bytes(range(256)) + b"\r\n\n\x1a"
+    path = tmp_path / "gr\xf6\xdfe-\u6570\u636e"
+    data = bytes(range(256)) + b"\r\n\n\x1a"
     files.write_bytes(path, data)
     files.write_bytes(path, data, append=True)
     files.close(files.open_descriptor(path, os.O_RDWR))

@@ -90,8 +90,10 @@ async def test_poller_wait_wakes_for_socket_added_during_wait(
 async def test_poller_wait_has_no_repeated_spurious_wakeups(
     poller: SocketPoller, pair: SocketPairFactory
 ) -> None:
-    seen, waits = polling.Events(), list[None]()
-    ours, other = pair()[0], pair()[0]
+    seen = polling.Events()
+    waits = list[None]()
+    ours = pair()[0]
+    other = pair()[0]
     poller.watch(ours.fileno(), writable=False)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(wait_for_events, poller, seen, waits)

@@ -59,7 +59,8 @@ def test_child_command_exits_if_clustrio_run_is_killed() -> None:
 
 
 def test_sentinel_notification_script_is_safe_from_shell_injection(tmp_path: Path) -> None:
-    script, output = tmp_path / "notify.cmd", tmp_path / "events"
+    script = tmp_path / "notify.cmd"
+    output = tmp_path / "events"
     text = "@echo %2 >>events\n" if sys.platform == "win32" else '#!/bin/sh\necho "$2" >>events\n'
     script.write_text(text, encoding="utf-8")
     script.chmod(0o755)

@@ -114,7 +114,8 @@ async def test_send_all_does_not_use_trio_polling_on_windows() -> None:
     ours, theirs = (
         trio.SocketStream(trio.socket.from_stdlib_socket(each)) for each in sockets.open_pair()
     )
-    data, received = bytes(range(256)) * 100_000, bytearray()
+    data = bytes(range(256)) * 100_000
+    received = bytearray()
     async with ours, theirs, trio.open_nursery() as nursery:
         nursery.start_soon(sockets.send_all, ours, data)
         await trio.testing.wait_all_tasks_blocked()

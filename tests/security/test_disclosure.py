@@ -64,7 +64,8 @@ def test_web_page_token_is_not_passed_on_browser_command_line(
 def test_admin_output_escapes_terminal_control_sequences(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    screen, hostile = CommandOutput(is_json=False), "ERR \x1b]0;title\x07\x1b[8m\x9b2J\rfine"
+    screen = CommandOutput(is_json=False)
+    hostile = "ERR \x1b]0;title\x07\x1b[8m\x9b2J\rfine"
     screen.print_result(hostile)
     screen.print_progress(hostile)
     screen.show_waiting_status(hostile)

@@ -24,7 +24,8 @@ from ..support.waiting import GENEROUS_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.slow
 
-SECRET, PASSWORD = "the-secret-of-today", "the-password-of-today"
+SECRET = "the-secret-of-today"
+PASSWORD = "the-password-of-today"
 KEYS = [f"canary-key:{number}" for number in range(40)]
 VALUE = b"canary-value" * 100
 DOMAIN = ".cache.test"

@@ -41,7 +41,8 @@ _PING_CPU_TIME_MAX_S = 0.05
 _OBSERVATION_AFTER_FLOOD_US = 700_000
 #: A flood lasts for this many rounds of junk. That is longer than a node tolerates memory that it
 #: can't account for.
-_ROUNDS, _ROUND_PAUSE_S = 6, 0.1
+_ROUNDS = 6
+_ROUND_PAUSE_S = 0.1
 
 _PUT = b"PUT /%b HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n" % (b"x" * 30_000)
 _LIGHT_PACKET = b"RCmb" + (16).to_bytes(4) + b"\0\1\0\0\x80\x04\0\0"
@@ -134,7 +135,8 @@ class TargetNode:
         process has to wait for a CPU.
         """
         self.client.send("PING")
-        first_s = last_s = self.server.cpu_seconds()
+        first_s = self.server.cpu_seconds()
+        last_s = first_s
         while True:
             now_s = self.server.cpu_seconds()
             if is_readable(self.client.socket.fileno(), 0.002):
@@ -158,11 +160,15 @@ class Attacker:
     def __init__(
         self, port: int, context: ssl.SSLContext | None, start: bytes, junk: bytes
     ) -> None:
-        self._port, self._context, self._start, self._junk = port, context, start, junk
+        self._port = port
+        self._context = context
+        self._start = start
+        self._junk = junk
         self._connect()
 
     def _connect(self) -> None:
-        self.socket, self._unsent = socket.socket(), self._start
+        self.socket = socket.socket()
+        self._unsent = self._start
         self.socket.settimeout(60)
         self.socket.connect((_HOST, self._port))
         self.socket.setblocking(False)
@@ -183,7 +189,8 @@ class Attacker:
 @contextmanager
 def _flooding(attackers: Sequence[Attacker]) -> Iterator[Callable[[], int]]:
     """Send junk from a thread, and yield a function that returns the number of rounds so far."""
-    is_over, rounds = threading.Event(), 0
+    is_over = threading.Event()
+    rounds = 0
 
     def flood() -> None:
         nonlocal rounds
@@ -297,7 +304,8 @@ async def test_stalled_tls_handshake_does_not_keep_later_connections_in_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls_handshakes, "HANDSHAKE_TIMEOUT_S", 600)
-    certificates, reserved = Certificates(tmp_path), reserve_port()
+    certificates = Certificates(tmp_path)
+    reserved = reserve_port()
     context = certificates.client_context(certificates.client)
     with ExitStack() as stack:
         stack.callback(reserved.release)

@@ -108,7 +108,8 @@ def test_state_directory_owned_by_another_user_is_not_read(
     # Everything that this test creates then seems to belong to another user.
     victim = os.getuid() + 1
     monkeypatch.setattr(os, "getuid", lambda: victim)
-    data, planted = tmp_path / "data", tmp_path / f"clustrio-{victim}" / "default.json"
+    data = tmp_path / "data"
+    planted = tmp_path / f"clustrio-{victim}" / "default.json"
     for path in (data / MARKER_FILE, planted):
         path.parent.mkdir()
         path.touch()

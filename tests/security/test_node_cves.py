@@ -152,7 +152,8 @@ def test_replica_survives_full_sync_during_busy_script() -> None:
 def test_server_survives_client_kill_of_busy_tls_connections(tmp_path: Path) -> None:
     authority = trustme.CA()
     certificate = authority.issue_cert("127.0.0.1", "localhost")
-    identity, ca = tmp_path / "server.pem", tmp_path / "ca.pem"
+    identity = tmp_path / "server.pem"
+    ca = tmp_path / "ca.pem"
     certificate.private_key_and_cert_chain_pem.write_to_path(identity)
     authority.cert_pem.write_to_path(ca)
     context = ssl.create_default_context(cafile=str(ca))

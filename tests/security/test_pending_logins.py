@@ -123,7 +123,9 @@ def test_pool_can_open_all_connections_before_authenticating(
 def test_unauthenticated_clients_are_disconnected_at_login_deadline(
     port: ClientPortHarness,
 ) -> None:
-    silent, busy, authenticated = port.connect(), port.connect(), port.connect(b"AUTH secret\r\n")
+    silent = port.connect()
+    busy = port.connect()
+    authenticated = port.connect(b"AUTH secret\r\n")
     port.advance(29_000)
     port.send(busy, b"PING\r\n")
     assert busy.read_available().startswith(b"-NOAUTH")
@@ -150,7 +152,8 @@ def test_client_that_keeps_getting_noauth_errors_is_disconnected(port: ClientPor
 def test_new_and_authenticated_clients_are_served_before_junk_senders(
     port: ClientPortHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    authenticated, chores = port.connect(b"AUTH secret\r\n"), port.node.machine.chores
+    authenticated = port.connect(b"AUTH secret\r\n")
+    chores = port.node.machine.chores
     monkeypatch.setattr(login_queue, "_CPU_ALLOWANCE_NS", 0)
     junk = [port.connect(b"a\r\n" * 1500) for _ in range(5)]
     port.send(authenticated, b"PING\r\n")
@@ -183,7 +186,8 @@ def test_auth_after_noauth_error_is_served_before_junk_senders(
 def test_client_can_authenticate_while_script_is_busy(
     port: ClientPortHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    busy, operator = port.connect(b"AUTH secret\r\n"), port.connect(b"")
+    busy = port.connect(b"AUTH secret\r\n")
+    operator = port.connect(b"")
     monkeypatch.setattr(login_queue, "_CPU_ALLOWANCE_NS", 0)
     operator.socket.sendall(b"AUTH secret\r\n")
     port.plane.serve_during_long_command(busy.session)
@@ -209,7 +213,8 @@ def test_idle_connections_do_not_lock_out_clients_at_maxclients(
         def connect() -> RawClient:
             return stack.enter_context(RawClient(server.host, server.port))
 
-        authenticated, idle = connect(), connect()
+        authenticated = connect()
+        idle = connect()
         authenticated.call("AUTH", "secret")
         idle.call("PING")
         wait_for(lambda: authenticated.call("CLIENT", "LIST").text.count(b"\n") == 2)

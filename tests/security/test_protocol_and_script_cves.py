@@ -347,6 +347,19 @@ def test_lua_sandbox_exposes_no_python_objects_or_unsafe_globals(client: RawClie
     assert foreign_objects == ["_G.cjson.null userdata"]
     reached = {line.rpartition(" ")[0].removeprefix("_G.") for line in found}
     assert not reached & {
-        *("python", "io", "package", "require", "module", "debug", "dofile", "loadfile"),
-        *("newproxy", "setfenv", "getfenv", "print", "string.dump", "os.execute", "os.getenv"),
+        "python",
+        "io",
+        "package",
+        "require",
+        "module",
+        "debug",
+        "dofile",
+        "loadfile",
+        "newproxy",
+        "setfenv",
+        "getfenv",
+        "print",
+        "string.dump",
+        "os.execute",
+        "os.getenv",
     }

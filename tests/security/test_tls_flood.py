@@ -25,7 +25,9 @@ class TlsPort:
     """Opens connections to a node with a password."""
 
     def __init__(self, port: int, certificates: Certificates, stack: ExitStack) -> None:
-        self._port, self._context, self._stack = port, certificates.client_context(), stack
+        self._port = port
+        self._context = certificates.client_context()
+        self._stack = stack
 
     def connect(self) -> socket.socket:
         return self._stack.enter_context(socket.create_connection(("127.0.0.1", self._port), 20))
@@ -43,7 +45,8 @@ def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TlsPort]:
     monkeypatch.setattr(pending_logins, "_MAXMEMORY_BYTES_PER_TLS_PEER", 1 << 30)
     monkeypatch.setattr(pending_logins, "LOGIN_TIMEOUT_MS", 600_000)
     monkeypatch.setattr(tls_handshakes, "HANDSHAKE_TIMEOUT_S", 600)
-    certificates, reserved = Certificates(tmp_path), reserve_port()
+    certificates = Certificates(tmp_path)
+    reserved = reserve_port()
     options = {
         "tls-port": str(reserved.port),
         "tls-cert-file": str(certificates.server),

@@ -33,7 +33,8 @@ def _node_with_certificate_for(
     """Start a node with a certificate for `name` from a system-trusted CA, and yield it with its
     TLS port.
     """
-    authority, identity = trustme.CA(), str(directory / "node.pem")
+    authority = trustme.CA()
+    identity = str(directory / "node.pem")
     authority.cert_pem.write_to_path(directory / "ca.pem")
     monkeypatch.setenv("SSL_CERT_FILE", str(directory / "ca.pem"))
     authority.issue_cert(name).private_key_and_cert_chain_pem.write_to_path(identity)
@@ -110,7 +111,8 @@ def test_tools_never_use_plaintext_for_tls_url(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with _node_with_certificate_for("attacker.example", tmp_path, monkeypatch) as (server, port):
-        address, seed = f"localhost:{port}", f"127.0.0.1:{server.port}"
+        address = f"localhost:{port}"
+        seed = f"127.0.0.1:{server.port}"
         results = {
             "cli": _run(f"cli -u valkeys://{address} PING"),
             "REDIS_URL": _run("cluster info", REDIS_URL=f"valkeys://:{_PASSWORD}@{address}"),

@@ -209,7 +209,8 @@ def test_used_memory_tracks_resident_memory_for_each_allocating_command(name: st
 
         def run(iterations: int) -> tuple[int, int]:
             """Return how much the process and `used_memory` have grown."""
-            used_bytes, resident_bytes = _used_bytes(client), anonymous_memory_bytes(server.pid)
+            used_bytes = _used_bytes(client)
+            resident_bytes = anonymous_memory_bytes(server.pid)
             batches = (
                 iterations
                 // _ITERATIONS_PER_BATCH

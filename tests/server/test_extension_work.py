@@ -30,8 +30,10 @@ def test_extension_waits_for_slow_shard_until_unreachable_or_timed_out(
     plane: Any = SimpleNamespace(
         machine=MemoryNode(cluster_node_timeout=500).machine, flush_woken_clients=None
     )
-    clock, is_done = MockClock(), trio.Event()
-    address, replies = Address("other", 1), dict[Address, Any]()
+    clock = MockClock()
+    is_done = trio.Event()
+    address = Address("other", 1)
+    replies = dict[Address, Any]()
 
     async def call(commands: Sequence[Any]) -> list[str]:
         await is_done.wait()

@@ -26,7 +26,8 @@ pytestmark = pytest.mark.slow
 
 _ALERT_RULES_PATH = Path(__file__).resolve().parents[2] / "tools/deploy/chart/alerts.yml"
 #: Their slots are 13555 and 1044.
-_LOCAL_KEY, _REMOTE_KEY = "foo5", "foo2"
+_LOCAL_KEY = "foo5"
+_REMOTE_KEY = "foo2"
 _DELETE_REQUEST = b"DELETE /cache/foo5 HTTP/1.1\r\nHost: localhost\r\n\r\n"
 _HEALTH_REQUEST = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n"
 _PUT_REQUEST_HEAD = b"PUT /cache/k HTTP/1.1\r\nHost: localhost\r\n"

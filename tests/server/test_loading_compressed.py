@@ -47,7 +47,8 @@ def _write_requests() -> Iterator[Request]:
         yield "SELECT", database
         phrases = [rng.randbytes(250).hex() for _ in range(16)]
         for number in range(_KEY_COUNT // 2):
-            key, parts = f"{{tag}}{number}", rng.sample(phrases, 8)
+            key = f"{{tag}}{number}"
+            parts = rng.sample(phrases, 8)
             if number % 8 == 0:
                 yield "JSON.SET", key, "$", json.dumps(parts)
             elif number % 8 == 1:
@@ -194,7 +195,8 @@ def test_redis_can_replicate_and_read_snapshot_of_compressing_node() -> None:
 
 def _migrate_slot(source: ServerProcess, target: ServerProcess) -> dict[bytes, Any]:
     """Try to move the slot of the keys, and return the result of the job."""
-    target_id, slot = _call(target, "CLUSTER", "MYID"), key_slot(b"tag")
+    target_id = _call(target, "CLUSTER", "MYID")
+    slot = key_slot(b"tag")
     _call(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target_id)
 
     def job() -> dict[bytes, Any]:

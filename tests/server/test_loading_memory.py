@@ -231,10 +231,12 @@ def _check_loading(recipe: Recipe, size_bytes: int, requests: Iterator[Request])
         # The code of the type is part of an empty server.
         _send_pipelined(client, recipe.fill(1000))
         client.flushall()
-        empty_bytes, unused_bytes = primary.rss_bytes(), client.info("memory")["used_memory"]
+        empty_bytes = primary.rss_bytes()
+        unused_bytes = client.info("memory")["used_memory"]
         _send_pipelined(client, requests)
         used_bytes = client.info("memory")["used_memory"]
-        held_bytes, limit = used_bytes - unused_bytes, str(max(used_bytes, size_bytes))
+        held_bytes = used_bytes - unused_bytes
+        limit = str(max(used_bytes, size_bytes))
         digest = _debug_digest(primary)
         for load_method, more in _load_methods(primary, client):
             with start_clustrio("--maxmemory", limit, *more) as server, _client(server) as other:
@@ -288,7 +290,8 @@ def _accept_replica(listener: socket.socket) -> socket.socket:
 @pytest.mark.parametrize("shape", ["one key", "many keys"])
 @pytest.mark.parametrize("fault", ["disconnect", "corruption"])
 def test_failed_full_syncs_do_not_leak_memory(shape: str, fault: str, size_bytes: int) -> None:
-    fields, value = size_bytes // 2000, encode_string(_random_slice(0, 2000), False)
+    fields = size_bytes // 2000
+    value = encode_string(_random_slice(0, 2000), False)
     pairs = [encode_string(b"%d" % n, False) + value for n in range(fields)]
     if shape == "one key":
         items = [b"\x04\x01k", encode_length(fields), *pairs]

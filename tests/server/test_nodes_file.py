@@ -62,7 +62,8 @@ def test_few_old_versions_wait_for_a_busy_thread(tmp_path: Path, stored: StoredC
 
 
 def test_only_the_latest_version_counts_as_synced(tmp_path: Path, stored: StoredCluster) -> None:
-    file, newer = NodesFile(str(tmp_path / "nodes.conf")), evolve(stored, last_vote_epoch=1)
+    file = NodesFile(str(tmp_path / "nodes.conf"))
+    newer = evolve(stored, last_vote_epoch=1)
     file.save(stored, must_sync=True)
     assert (file.is_synced(stored), file.is_synced(newer)) == (True, False)
     file.save(newer, must_sync=False)

@@ -21,7 +21,8 @@ pytestmark = [pytest.mark.redis_server, pytest.mark.slow]
 
 def test_server_process_replies_and_is_cleaned_up_on_exit() -> None:
     with start_redis() as server:
-        pid, directory = server.pid, server.directory
+        pid = server.pid
+        directory = server.directory
         assert server.port < 32768 - 10000
         assert server.rss_bytes() > 1_000_000
         with client_of(server) as client:

@@ -95,7 +95,8 @@ def test_snapshot_over_slow_link_arrives_completely_before_close(
 
 @pytest.mark.redis_server
 def test_redis_cli_downloads_snapshot_over_slow_link(node: Node, port: int, tmp_path: Path) -> None:
-    program, path = shutil.which("redis-cli"), tmp_path / "dump.rdb"
+    program = shutil.which("redis-cli")
+    path = tmp_path / "dump.rdb"
     assert program is not None
     subprocess.run([program, "-p", str(port), "--rdb", path], check=True, timeout=120)
     assert path.read_bytes().count(VALUE) == 1

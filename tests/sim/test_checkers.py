@@ -120,7 +120,9 @@ def test_votes_checker_detects_election_won_without_votes(world: World) -> None:
 
 
 def test_votes_checker_detects_vote_in_epoch_that_voter_won(world: World) -> None:
-    winner, first, second = world.processes[0], world.processes[1], world.processes[2]
+    winner = world.processes[0]
+    first = world.processes[1]
+    second = world.processes[2]
     report_event(world, "votes", first, VoteGranted(winner.node_id, 9))
     report_event(world, "votes", second, VoteGranted(winner.node_id, 9))
     report_event(world, "votes", winner, ElectionWon(9))
@@ -135,7 +137,8 @@ def test_votes_checker_detects_vote_by_node_without_slots(world: World) -> None:
 
 
 def test_votes_checker_detects_vote_counted_for_wrong_epoch(world: World) -> None:
-    replica, voter = replica_of(world, world.processes[0]), world.processes[1]
+    replica = replica_of(world, world.processes[0])
+    voter = world.processes[1]
     replica.core.state.elections.candidacy = Election(0, 0, 0, is_manual=False, epoch=9)
     report_event(world, "votes", voter, VoteGranted(replica.node_id, 8))
     with pytest.raises(Violation, match="not given in epoch 9"):
@@ -262,7 +265,9 @@ def test_failure_checker_detects_dead_node_that_is_never_suspected(world: World)
 
 
 def test_manual_failover_checker_detects_two_concurrent_failovers(world: World) -> None:
-    primary, first, second = world.processes[0], world.processes[3], world.processes[4]
+    primary = world.processes[0]
+    first = world.processes[3]
+    second = world.processes[4]
     report_event(world, "manual", primary, ManualFailoverStarted(first.node_id))
     report_event(world, "manual", primary, ManualFailoverEnded(ManualFailoverEndReason.TIMEOUT))
     report_event(world, "manual", primary, ManualFailoverStarted(first.node_id))
@@ -274,14 +279,16 @@ def test_collisions_checker_detects_epoch_bump_by_node_with_less_data(world: Wor
     behind, ahead = world.processes[:2]
     node = behind.core.state.nodes[ahead.node_id]
     report_event(world, "collisions", behind, EpochCollision(ahead.node_id, 9, moves=True))
-    node.shard_id, node.replication_offset = behind.myself.shard_id, 1_000_000
+    node.shard_id = behind.myself.shard_id
+    node.replication_offset = 1_000_000
     report_event(world, "collisions", behind, EpochCollision(ahead.node_id, 9, moves=False))
     with pytest.raises(Violation, match="of its shard"):
         report_event(world, "collisions", behind, EpochCollision(ahead.node_id, 9, moves=True))
 
 
 def test_refusals_checker_detects_stale_slots_vote_refusal_without_update(world: World) -> None:
-    voter, candidate = world.processes[0], world.processes[4]
+    voter = world.processes[0]
+    candidate = world.processes[4]
     report_event(world, "refusals", voter, VoteRefused(candidate.node_id, VoteRefusal.OLD_EPOCH))
     with pytest.raises(Violation, match="does not correct it"):
         report_event(
@@ -316,7 +323,8 @@ def test_identity_checker_detects_link_attributed_to_wrong_node(world: World) ->
 def test_minority_checker_detects_primary_that_resumes_serving_too_early(
     world: World, comes_first: bool, is_forced: bool, later_ms: int
 ) -> None:
-    process, state = world.processes[0], world.processes[0].core.state
+    process = world.processes[0]
+    state = world.processes[0].core.state
     winner = replica_of(world, process)
     for node in state.slot_owners.values():
         if node is not state.myself:
@@ -380,7 +388,8 @@ def test_views_checker_reports_nodes_that_disagree_on_epochs(world: World) -> No
 
 
 def test_chains_checker_reports_replica_of_replica(world: World) -> None:
-    checker, replica = checker_of(world, "chains"), replica_of(world, world.processes[0])
+    checker = checker_of(world, "chains")
+    replica = replica_of(world, world.processes[0])
     replica.myself.replica_of = replica_of(world, world.processes[1]).node_id
     assert "a replica" in (checker.not_converged_reason() or "")
 

@@ -44,7 +44,8 @@ def forked_copies(rng: Random, branch_count: int, reach: int) -> list[Copy]:
     copies = [Copy((), frozenset())]
     for number in range(1, branch_count + 1):
         history, writes = rng.choice(copies[-reach:])
-        branch, offset = f"{number:016x}", promotion_rank(history)[2]
+        branch = f"{number:016x}"
+        offset = promotion_rank(history)[2]
         lineage = with_branch(history, divmod(number, 3), branch)
         for _ in range(rng.randrange(3)):
             offset += rng.randint(1, 50)
@@ -86,7 +87,8 @@ def test_newer_history_branch_outranks_longer_one_without_covering_it() -> None:
 
 
 def test_history_tips_on_same_branch_compare_by_offset_regardless_of_term() -> None:
-    longer, shorter = BranchTip(1, 0, 900, BRANCH_X), BranchTip(5, 0, 800, BRANCH_X)
+    longer = BranchTip(1, 0, 900, BRANCH_X)
+    shorter = BranchTip(5, 0, 800, BRANCH_X)
     assert is_ahead(longer, shorter)
     assert not is_ahead(shorter, longer)
     assert not is_ahead(longer, longer._replace(epoch=0))

@@ -41,7 +41,9 @@ def _views(**nodes: str) -> list[NodeView]:
 
 def _view(node_id: str, tokens: Iterable[str]) -> NodeView:
     slots = OTHER_SLOTS if node_id == "a" else SlotSet()
-    migrating, importing, keys = {}, {}, {}
+    migrating = {}
+    importing = {}
+    keys = {}
     for token in tokens:
         if token == "owns":
             slots |= SlotSet.of([SLOT])
@@ -218,8 +220,10 @@ class _Node:
 
     def setslot(self, form: str, node_id: str = "") -> None:
         """Execute or reject CLUSTER SETSLOT as a real server would."""
-        table, is_mine = self.table, self.table.owner(SLOT) == self.node_id
-        goes_to, comes_from = table.migrating.get(SLOT), table.importing.get(SLOT)
+        table = self.table
+        is_mine = self.table.owner(SLOT) == self.node_id
+        goes_to = table.migrating.get(SLOT)
+        comes_from = table.importing.get(SLOT)
         # A migrating or importing mark that contradicts the slot's owner is stale.
         table.migrating.pop(SLOT, None)
         table.importing.pop(SLOT, None)

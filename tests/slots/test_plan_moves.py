@@ -19,11 +19,9 @@ def _primary(node_id: str, text: str) -> Primary:
     return Primary(node_id, SlotSet.of_text(text))
 
 
-PRIMARY_A, PRIMARY_B, PRIMARY_C = (
-    _primary("a", "0-5460"),
-    _primary("b", "5461-10922"),
-    _primary("c", "10923-16383"),
-)
+PRIMARY_A = _primary("a", "0-5460")
+PRIMARY_B = _primary("b", "5461-10922")
+PRIMARY_C = _primary("c", "10923-16383")
 
 
 def _picked_slots_by_node(sources: list[Primary], count: int) -> dict[str, str]:

@@ -18,7 +18,8 @@ for_both_algorithms = pytest.mark.parametrize("kind", [Ring, Rendezvous])
 @pytest.mark.slow
 @for_both_algorithms
 def test_removing_server_from_hash_ring_moves_only_its_keys(kind: HashingClass) -> None:
-    before, left = kind(SERVERS), "cache2:6379"
+    before = kind(SERVERS)
+    left = "cache2:6379"
     after = kind({server: weight for server, weight in SERVERS.items() if server != left})
     for key in KEYS:
         order = list(before.servers_by_preference(key))

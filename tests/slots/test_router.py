@@ -23,10 +23,15 @@ from clustrio.slots.router import (
 )
 from clustrio.slots.table import SlotTable
 
-ME, PEER, PRIMARY = "me", "peer", "primary"
-KEY_1, KEY_2 = b"{t}1", b"{t}2"
+ME = "me"
+PEER = "peer"
+PRIMARY = "primary"
+KEY_1 = b"{t}1"
+KEY_2 = b"{t}2"
 SLOT = key_slot(b"t")
-SERVE, ASK, TRY_AGAIN = ServeLocally(SLOT), Ask(SLOT, PEER), TryAgain()
+SERVE = ServeLocally(SLOT)
+ASK = Ask(SLOT, PEER)
+TRY_AGAIN = TryAgain()
 NO_KEYS: frozenset[bytes] = frozenset()
 
 
@@ -49,12 +54,11 @@ def _fail_on_key_lookup(key: bytes) -> bool:
 
 
 #: Each case has the command's keys, and the keys that exist on this node.
-KEY_PRESENT, KEY_MISSING = ((KEY_1,), {KEY_1}), ((KEY_1,), set[bytes]())
-BOTH_KEYS_PRESENT, ONE_OF_TWO_KEYS_PRESENT, BOTH_KEYS_MISSING = (
-    ((KEY_1, KEY_2), {KEY_1, KEY_2}),
-    ((KEY_1, KEY_2), {KEY_2}),
-    ((KEY_1, KEY_2), set[bytes]()),
-)
+KEY_PRESENT = ((KEY_1,), {KEY_1})
+KEY_MISSING = ((KEY_1,), set[bytes]())
+BOTH_KEYS_PRESENT = ((KEY_1, KEY_2), {KEY_1, KEY_2})
+ONE_OF_TWO_KEYS_PRESENT = ((KEY_1, KEY_2), {KEY_2})
+BOTH_KEYS_MISSING = ((KEY_1, KEY_2), set[bytes]())
 REPEATED_KEY_MISSING = ((KEY_1, KEY_1), set[bytes]())
 KEY_CASES = {
     "here": KEY_PRESENT,
@@ -167,10 +171,8 @@ def test_stable_slots_are_routed_without_key_lookups() -> None:
     assert route(_view(PEER), RoutingRequest((KEY_1,)), _fail_on_key_lookup) == MOVED
 
 
-DOWN, READS_ONLY = (
-    ClusterDown(DownReason.CLUSTER_DOWN),
-    ClusterDown(DownReason.CLUSTER_DOWN_READS_ONLY),
-)
+DOWN = ClusterDown(DownReason.CLUSTER_DOWN)
+READS_ONLY = ClusterDown(DownReason.CLUSTER_DOWN_READS_ONLY)
 
 
 @pytest.mark.parametrize(
@@ -260,7 +262,9 @@ def test_blocked_client_gets_clusterdown_when_cluster_goes_down() -> None:
 
 # --- several slots -----------------------------------------------------------------------------
 
-KEY_A, KEY_B, KEY_C = b"a", b"b", b"c"
+KEY_A = b"a"
+KEY_B = b"b"
+KEY_C = b"c"
 
 
 @pytest.mark.parametrize(

@@ -66,7 +66,8 @@ def test_empty_slotset_has_no_minimum_or_maximum() -> None:
 @pytest.mark.slow
 @given(slot_sets, slot_sets)
 def test_slotset_operations_match_builtin_set(left: frozenset[int], right: frozenset[int]) -> None:
-    one, two = SlotSet.of(left), SlotSet.of(right)
+    one = SlotSet.of(left)
+    two = SlotSet.of(right)
     assert list(one) == sorted(left)
     assert len(one) == len(left)
     assert bool(one) == bool(left)

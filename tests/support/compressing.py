@@ -42,7 +42,8 @@ def sample_dictionary(variant: int = 0) -> bytes:
 def force_compression(codec: Codec) -> Codec:
     """Set up a codec so that it compresses every value that a store can compress."""
     assert codec.set_dictionary(sample_dictionary())
-    codec.compresses_everything, codec.decompress_below_used_bytes = True, 1 << 62
+    codec.compresses_everything = True
+    codec.decompress_below_used_bytes = 1 << 62
     return codec
 
 

@@ -83,9 +83,12 @@ def _healthy_node(name: str, number: int) -> Node:
         node.config_epoch = number
     else:
         node.flags, node.replica_of = NodeFlag.REPLICA, id_of(name[0])
-    node.shard_id, node.placement = id_of(f"{name[0]}0"), Placement(0, 0)
-    node.supports_data_history = node.allows_fast_failover = True
-    node.replication_offset, node.data_received_at = 100, NOW
+    node.shard_id = id_of(f"{name[0]}0")
+    node.placement = Placement(0, 0)
+    node.supports_data_history = True
+    node.allows_fast_failover = True
+    node.replication_offset = 100
+    node.data_received_at = NOW
     return node
 
 
@@ -106,8 +109,10 @@ class Turn(GossipTurn):
                 node.inbound_link = Link(-number, 0, is_inbound=True, is_up=True, node=node)
         for owner, mask in (self.a, 0b11), (self.b, 0b1100), (self.c, ALL_SLOTS & ~0b1111):
             state.assign_slots(mask, owner)
-        state.availability.phase, state.availability.started_at = Phase.SERVING, 0
-        state.elections.voter_since, state.actions.epoch_limit = 0, 100
+        state.availability.phase = Phase.SERVING
+        state.availability.started_at = 0
+        state.elections.voter_since = 0
+        state.actions.epoch_limit = 100
         state.actions.replicating_from = state.myself.replica_of
         for changes in all_changes:
             for path, value in changes.items():

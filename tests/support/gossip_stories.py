@@ -124,7 +124,8 @@ class Story:
         return make[subcommand]()
 
     def on_flood(self, names: list[str], options: dict[str, str]) -> str:
-        sim, before = self.world.sims[names[0]], len(self.world.event_log)
+        sim = self.world.sims[names[0]]
+        before = len(self.world.event_log)
         for number in range(int(names[1])):
             sim.run_command(commands.MeetNode(f"10.1.{number // 200}.{number % 200}", 6379, 16_379))
         return self.event_lines(before, self.world.now, {})[-1]
@@ -236,7 +237,8 @@ class Story:
         return made[kind]
 
     def on_run(self, names: list[str], options: dict[str, str]) -> str:
-        before, start = len(self.world.event_log), self.world.now
+        before = len(self.world.event_log)
+        start = self.world.now
         self.world.run(int(names[0]))
         return "\n".join(self.event_lines(before, start, options)) or "nothing"
 

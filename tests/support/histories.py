@@ -12,7 +12,8 @@ from clustrio.slots.history import (
 
 from .raw import encode_command
 
-REPLID, OLD_REPLID = b"d" * 40, b"a" * 40
+REPLID = b"d" * 40
+OLD_REPLID = b"a" * 40
 
 
 def encode_request(*args: str) -> bytes:

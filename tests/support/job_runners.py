@@ -22,7 +22,8 @@ class InMemoryShard(MemoryNode):
 
     def __init__(self, others: "list[InMemoryShard]", cluster_enabled: str = "yes") -> None:
         super().__init__(cluster_enabled=cluster_enabled)
-        self._others, self.is_down = others, False
+        self._others = others
+        self.is_down = False
         self._jobs: list[tuple[ThreadJob | AllShardsRequest, DoneCallback]] = []
         self.machine.parts[SuspendedCommands].set_executor(self)
 

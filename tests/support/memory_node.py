@@ -63,8 +63,13 @@ class MemoryClock(Clock):
 class MemoryProcess:
     """A stub for the process of an in-memory node. Tests can replace its functions."""
 
-    process_id = total_memory_bytes = startup_memory_bytes = 0
-    executable = system_name = polling_api = boot_id = ""
+    process_id = 0
+    total_memory_bytes = 0
+    startup_memory_bytes = 0
+    executable = ""
+    system_name = ""
+    polling_api = ""
+    boot_id = ""
     compiler_version = "0.0.0"
 
     def __init__(self) -> None:
@@ -106,7 +111,10 @@ class _RaisingLog:
     def debug(self, text: str) -> None:
         self.lines.append(text)
 
-    verbose = notice = warning = recurring_warning = debug
+    verbose = debug
+    notice = debug
+    warning = debug
+    recurring_warning = debug
 
     def exception(self, text: str, failure: BaseException) -> None:
         raise AssertionError(text) from failure
@@ -155,7 +163,8 @@ class MemoryNode(MemoryClient):
         self.log = _RaisingLog()
         self._timer_ns = 0
         self._batches: list[EffectBatch] = []
-        self.clock, self.process = MemoryClock(START_MS), MemoryProcess()
+        self.clock = MemoryClock(START_MS)
+        self.process = MemoryProcess()
         machine = Machine(config, self.log, Random(1), self._tick_timer, self.clock, self.process)
         stop_on_failed_assertions(machine.observers)
         super().__init__(machine, "127.0.0.1:50000")

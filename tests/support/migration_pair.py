@@ -72,7 +72,9 @@ class ClusteredNode(MemoryNode):
         """
         state = self.cluster.core.state
         node = Node(
-            *(other.id, NodeFlag.PRIMARY, 0),
+            other.id,
+            NodeFlag.PRIMARY,
+            0,
             shard_id=other.cluster.core.state.myself.shard_id,
             ip="127.0.0.1",
             port=other.machine.config.port,
@@ -87,7 +89,8 @@ class ClusteredNode(MemoryNode):
     def link_to(self, other: "ClusteredNode", outbound_id: int, inbound_id: int) -> None:
         """Add both bus links to a peer."""
         state = self.cluster.core.state
-        peer, now_ms = state.nodes[other.id], self.clock.monotonic_ms
+        peer = state.nodes[other.id]
+        now_ms = self.clock.monotonic_ms
         for link_id in outbound_id, inbound_id:
             state.links[link_id] = Link(
                 link_id,
@@ -97,7 +100,8 @@ class ClusteredNode(MemoryNode):
                 node=peer,
                 peer_ip=peer.ip,
             )
-        peer.outbound_link, peer.inbound_link = state.links[outbound_id], state.links[inbound_id]
+        peer.outbound_link = state.links[outbound_id]
+        peer.inbound_link = state.links[inbound_id]
         state.mark_outbound_link_up(peer.outbound_link)
 
     def serve(self) -> None:
@@ -122,7 +126,8 @@ class MigrationPair:
     """
 
     def __init__(self, **settings: str | int) -> None:
-        self.a, self.b = ClusteredNode(0, **settings), ClusteredNode(1, **settings)
+        self.a = ClusteredNode(0, **settings)
+        self.b = ClusteredNode(1, **settings)
         rest = range(8192, 16_384)
         for node, own, other, others in (
             (self.a, SLOTS_OF_A, self.b, rest),
@@ -148,8 +153,14 @@ class MigrationPair:
         assert self.a.call("CLUSTER", "MIGRATESLOTS", *args) == "OK"
         self.job = self.a.requested_jobs[-1]
         reply = self.send_syncslots(
-            *("ESTABLISH", "SOURCE", self.a.id, "NAME", self.job.name),
-            *("SLOTSRANGE", first, last),
+            "ESTABLISH",
+            "SOURCE",
+            self.a.id,
+            "NAME",
+            self.job.name,
+            "SLOTSRANGE",
+            first,
+            last,
         )
         assert reply == "OK", reply
         self.start_reading_slots()
@@ -191,7 +202,8 @@ class MigrationPair:
     def deliver_packets_of(self, sender: ClusteredNode) -> None:
         """Deliver the bus packets that one node has sent so far."""
         receiver = self.b if sender is self.a else self.a
-        packets, sender.bus.packets = sender.bus.packets, []
+        packets = sender.bus.packets
+        sender.bus.packets = []
         for packet in packets:
             receiver.cluster.process_bus_input(MessageReceived(packet.link_id, packet.message))
 

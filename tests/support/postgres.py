@@ -66,7 +66,8 @@ def start_postgres() -> Iterator[str]:
     with TemporaryDirectory(prefix="pg") as directory:
         if user is not None:
             shutil.chown(directory, user)
-        data, address = str(Path(directory) / "data"), f"host={directory} user=shop dbname=postgres"
+        data = str(Path(directory) / "data")
+        address = f"host={directory} user=shop dbname=postgres"
         create = [str(programs / "initdb"), "-D", data, "-U", "shop", "-A", "trust", "--no-sync"]
         subprocess.run(create, user=user, cwd=directory, check=True, stdout=subprocess.DEVNULL)
         settings = [

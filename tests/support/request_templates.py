@@ -12,8 +12,21 @@ from .memory_node import START_MS, MemoryNode
 from .raw import encode_command
 
 _NUMBERS = [
-    *(b"0", b"1", b"-5", b"007", b"+3", b"", b"x", b"12 ", b"1e3", b"9223372036854775806"),
-    *(b"9223372036854775807", b"9223372036854775808", b"-9223372036854775808", b"9" * 20, b"100"),
+    b"0",
+    b"1",
+    b"-5",
+    b"007",
+    b"+3",
+    b"",
+    b"x",
+    b"12 ",
+    b"1e3",
+    b"9223372036854775806",
+    b"9223372036854775807",
+    b"9223372036854775808",
+    b"-9223372036854775808",
+    b"9" * 20,
+    b"100",
 ]
 #: Requests, with k for a key, n for a number, and v for any value.
 REQUEST_TEMPLATES = """

@@ -34,12 +34,21 @@ def start_seaweedfs(bucket: str, host: str = "127.0.0.1") -> Iterator[dict[str, 
             "AWS_ALLOW_HTTP": "true",
         }
         command = [
-            *("weed", "server", "-s3", f"-dir={directory}", f"-ip={host}", f"-ip.bind={host}"),
-            *("-master.telemetry=false", "-master.peers=none", "-master.volumeSizeLimitMB=64"),
-            *("-volume.max=32", "-s3.port.iceberg=0"),
+            "weed",
+            "server",
+            "-s3",
+            f"-dir={directory}",
+            f"-ip={host}",
+            f"-ip.bind={host}",
+            "-master.telemetry=false",
+            "-master.peers=none",
+            "-master.volumeSizeLimitMB=64",
+            "-volume.max=32",
+            "-s3.port.iceberg=0",
             *(f"-{component}.port={port}" for component, port in ports.items()),
         ]
-        log, environment = Path(directory) / "log", os.environ | variables | {"TMPDIR": directory}
+        log = Path(directory) / "log"
+        environment = os.environ | variables | {"TMPDIR": directory}
         with log.open("wb") as file:
             server = subprocess.Popen(
                 command, cwd=directory, stdout=file, stderr=file, env=environment

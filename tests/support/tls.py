@@ -87,12 +87,11 @@ async def connect(port: int, context: ssl.SSLContext) -> Stream:
 
 @cache
 def _pair_contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    server, client = (
-        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
-    )
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trustme.CA().issue_cert("localhost").configure_cert(server)
-    client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
+    client.check_hostname = False
+    client.verify_mode = ssl.CERT_NONE
     return server, client
 
 

@@ -16,12 +16,15 @@ def test_tar_unpack_skips_symlinks_and_rejects_paths_outside_directory(
     tmp_path: Path, outside: str
 ) -> None:
     link = tarfile.TarInfo("link")
-    link.type, link.linkname = tarfile.SYMTYPE, ".."
+    link.type = tarfile.SYMTYPE
+    link.linkname = ".."
     with tarfile.open(tmp_path / "a.tar", "w") as archive:
         archive.addfile(link)
         for name in ("link/file", outside.format(tmp_path)):
             member = tarfile.TarInfo(name)
-            member.size, member.mode, member.mtime = 4, 0o4777, 1000
+            member.size = 4
+            member.mode = 0o4777
+            member.mtime = 1000
             archive.addfile(member, io.BytesIO(b"text"))
     with pytest.raises(tarfile.TarError, match="outside its directory"):
         extract_tar(tmp_path / "a.tar", tmp_path / "directory")

@@ -22,7 +22,9 @@ class MemoryNodeClient:
     """A client that pushes each element `push_count` times, and fails its first requests."""
 
     def __init__(self, node: MemoryNode, *, push_count: int = 1, failure_count: int = 0) -> None:
-        self._node, self._push_count, self._failure_count = node, push_count, failure_count
+        self._node = node
+        self._push_count = push_count
+        self._failure_count = failure_count
 
     def execute(self, name: str, key: str, *args: Argument) -> Reply:
         if self._failure_count:

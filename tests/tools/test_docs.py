@@ -110,8 +110,13 @@ def test_docs_transcript_shows_real_replies_and_rejects_unexpected_ones() -> Non
         variables = {"$port1": str(server.port)}
         steps = ["RPUSH jobs a", "LRANGE jobs 0 0", "@other ECHO $reply.1", "! INCR jobs"]
         assert record_transcript(steps, variables).splitlines()[1:-2] == [
-            *("> RPUSH jobs a", "(integer) 1", "> LRANGE jobs 0 0", '1) "a"'),
-            *("another client> ECHO a", '"a"', "> INCR jobs"),
+            "> RPUSH jobs a",
+            "(integer) 1",
+            "> LRANGE jobs 0 0",
+            '1) "a"',
+            "another client> ECHO a",
+            '"a"',
+            "> INCR jobs",
         ]
         for wrong in ("GET", "! GET jobs"):
             with pytest.raises(SystemExit, match="unexpected reply"):

@@ -72,7 +72,8 @@ class SnapshotTransfer:
     """The transfer of one shard's snapshot, from either its primary or a replica."""
 
     def __init__(self, owner: Member, source: Member, timeout_s: float) -> None:
-        self.primary, self.source = owner, source
+        self.primary = owner
+        self.source = source
         self.connection = Connection(
             source.nodes_line.address, source.connection.connection_options.with_timeout(timeout_s)
         )
@@ -100,7 +101,8 @@ class SnapshotTransfer:
 
     def start_snapshot(self, deadline_s: float) -> None:
         """Start the snapshot. Raise ClusterUnstableError if it doesn't match the paused state."""
-        offset, name = int(self._info_at_pause["master_repl_offset"]), self.source.name
+        offset = int(self._info_at_pause["master_repl_offset"])
+        name = self.source.name
         while self.source is not self.primary and not self._has_source_caught_up(offset):
             if time.monotonic() > deadline_s:
                 raise ClusterUnstableError(f"{name} is behind its primary", "omit --from-replicas")
@@ -125,7 +127,8 @@ class SnapshotTransfer:
             raise self._no_snapshot_error(length)
         remaining = int(length)
         while remaining:
-            chunk, self._buffer = (self._buffer or self._receive())[:remaining], b""
+            chunk = (self._buffer or self._receive())[:remaining]
+            self._buffer = b""
             remaining -= len(chunk)
             yield chunk
 
@@ -219,7 +222,8 @@ class SnapshotCoordinator:
 
         Migrations tend to come in batches, so two consecutive polls must return the same state.
         """
-        earlier, self._migration_fingerprints = self._migration_fingerprints, {}
+        earlier = self._migration_fingerprints
+        self._migration_fingerprints = {}
         try:
             owners, self._migration_fingerprints = self._read_owners_and_fingerprints()
         except ClusterUnstableError as failure:

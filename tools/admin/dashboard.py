@@ -79,7 +79,8 @@ def _slots_cell(row: Row) -> str:
 
 
 def _memory_cell(row: Row) -> str:
-    used, limit = row["memory_bytes"], row["memory_limit_bytes"]
+    used = row["memory_bytes"]
+    limit = row["memory_limit_bytes"]
     if not isinstance(used, int):
         return ""
     return (
@@ -227,7 +228,8 @@ class Dashboard:
         elif key == "?":
             self.shows_help = not self.shows_help
         elif key == "escape":
-            self.filter_text, self.shows_help = "", False
+            self.filter_text = ""
+            self.shows_help = False
         elif key == "q":
             self.should_quit = True
         elif key in ACTIONS_BY_KEY:

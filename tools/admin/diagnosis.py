@@ -160,7 +160,8 @@ def unowned_or_disputed_slots(cluster: Cluster) -> SlotSet:
 
 
 def _slots_with_multiple_owners(cluster: Cluster) -> SlotSet:
-    covered, twice = SlotSet(), SlotSet()
+    covered = SlotSet()
+    twice = SlotSet()
     for node in cluster.primaries:
         twice |= covered & node.nodes_line.slots
         covered |= node.nodes_line.slots

@@ -72,7 +72,8 @@ class NodeLoad:
 
 def load_between(before: NodeInfoSample | None, after: NodeInfoSample) -> NodeLoad:
     """Return the rates between two samples, or the node's own figures if `before` is None."""
-    hits, misses = after.info_int("keyspace_hits"), after.info_int("keyspace_misses")
+    hits = after.info_int("keyspace_hits")
+    misses = after.info_int("keyspace_misses")
     if before is None:
         rate = float(after.info_int("instantaneous_ops_per_sec"))
     else:

@@ -208,7 +208,8 @@ class SlotMover:
         advance(len(slots), f"to {target.name}")
 
     def _wait_for_job(self, source: Member, target: Member, name: str) -> None:
-        shown_wait, deadline_s = "", time.monotonic() + self.options.job_timeout_s
+        shown_wait = ""
+        deadline_s = time.monotonic() + self.options.job_timeout_s
         while time.monotonic() < deadline_s:
             job = next(
                 (job for job in read_migration_jobs(source.connection) if job.name == name), None
@@ -297,7 +298,9 @@ class SlotMover:
         self, slot: int, source: Member, target: Member, database: int
     ) -> int:
         connection = self._connection_for_migrate(source, database)
-        moved = gone = failures = 0
+        moved = 0
+        gone = 0
+        failures = 0
         deadline_s = time.monotonic() + self.options.timeout_s
         while True:
             reply = connection.call_list("CLUSTER", "GETKEYSINSLOT", slot, self.options.batch_size)

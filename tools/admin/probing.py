@@ -18,7 +18,8 @@ _RETRY_DELAYS_S: Final = (0.1, 0.4)
 
 def find_unserved_slots(cluster: Cluster) -> tuple[SlotSet, dict[str, str]]:
     """Return the slots for which no request has succeeded, and an error from each owner."""
-    unverified, delays_s = SlotSet.full(), list(_RETRY_DELAYS_S)
+    unverified = SlotSet.full()
+    delays_s = list(_RETRY_DELAYS_S)
     while True:
         errors: dict[str, str] = {}
         if cluster.uncovered_slots() or not all(n.is_reachable for n in cluster.active_primaries):
@@ -28,7 +29,8 @@ def find_unserved_slots(cluster: Cluster) -> tuple[SlotSet, dict[str, str]]:
                 try:
                     served, error = _probe(node.connection, slots)
                 except AdminError as failure:
-                    served, error = SlotSet(), failure.text
+                    served = SlotSet()
+                    error = failure.text
                     delays_s.clear()  # Don't wait for the same timeout again.
                 unverified -= served
                 if error:

@@ -66,7 +66,9 @@ class RdbFile(SnapshotSink):
         self._owned_slots = slots
         self._expected_key_count = expected_count
         self._pending_keys: list[RdbKey] = []
-        self.key_count = self.unowned_key_count = self.no_evict_key_count = 0
+        self.key_count = 0
+        self.unowned_key_count = 0
+        self.no_evict_key_count = 0
         self.functions: set[bytes] = set()
         #: Extension metadata: maps (database, name) to the command that recreates the item.
         self.extension_metadata: dict[tuple[int, bytes], list[bytes]] = {}
@@ -75,7 +77,9 @@ class RdbFile(SnapshotSink):
 
     def keys(self, advance: ProgressCallback) -> Iterator[list[RdbKey]]:
         """Read the file and yield its keys in batches. Raise AdminError if it is corrupt."""
-        self.key_count = self.unowned_key_count = self.no_evict_key_count = 0
+        self.key_count = 0
+        self.unowned_key_count = 0
+        self.no_evict_key_count = 0
         try:
             options = ReadOptions(snapshot_size_bytes=self.path.stat().st_size, skips_modules=True)
             reader = SnapshotReader(options, self)

@@ -113,7 +113,8 @@ def summarize_repairs(
                 actions += [describe_action(action, cluster) for action in repair.actions]
         else:
             slots = SlotSet.of(repair.slot for repair in group)
-            amount, ranges = format_count(len(slots), "slot"), format_slot_ranges(slots)
+            amount = format_count(len(slots), "slot")
+            ranges = format_slot_ranges(slots)
             findings.append(f"{amount} without an owner or keys: {ranges}")
             actions.append(
                 f"assign {amount} to {cluster.member_by_id(new_owner_id).name}: {ranges}"
@@ -179,7 +180,8 @@ class Repairer:
                 node.connection.call("CLUSTER", "SETSLOT", action.slot, "STABLE")
 
     def _assign_slots(self, node: Member, *slots: int) -> None:
-        stale = opened = slots
+        stale = slots
+        opened = slots
         if len(slots) > 1:
             # Only touch the slots that need it, because each command rewrites nodes.conf.
             owned = {slot for each in node.slots_by_owner().values() for slot in each}

@@ -95,7 +95,8 @@ def prune_backups(storage: BackupLocation, keep: int, latest: str) -> PruneResul
     reasons = irreplaceable_backups(
         {directory: read_backup_summary(storage, directory) for directory in complete}
     )
-    pruned, kept = PruneResult([], {}), 1
+    pruned = PruneResult([], {})
+    kept = 1
     for directory, names in files.items():
         is_complete = MANIFEST_FILE_NAME in names
         if directory == latest or not names or (directory > latest and not is_complete):

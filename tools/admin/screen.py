@@ -228,7 +228,8 @@ def describe_service(served_slots: int) -> str:
     """Return the first line of a report on a cluster, which states whether it serves."""
     if served_slots == SLOT_COUNT:
         return f"the cluster serves all {SLOT_COUNT:,} slots"
-    state, unserved = "partly down" if served_slots else "down", SLOT_COUNT - served_slots
+    state = "partly down" if served_slots else "down"
+    unserved = SLOT_COUNT - served_slots
     return f"the cluster is {state}: {unserved:,} of {SLOT_COUNT:,} slots are not served"
 
 

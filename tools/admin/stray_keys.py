@@ -37,7 +37,8 @@ def find_stray_keys(cluster: Cluster, shards: Sequence[DurableShard]) -> list[Pr
     for node in cluster.reachable_nodes:
         slots = suspects.get(node.node_id, SlotSet()) - node.nodes_line.slots - explained
         if node.is_primary and slots and (counts := key_counts_by_slot(node, slots)):
-            slots, keys = SlotSet.of(counts), format_count(sum(counts.values()), "key")
+            slots = SlotSet.of(counts)
+            keys = format_count(sum(counts.values()), "key")
             text = f"{node.name} holds {keys} in slots that it does not own: "
             text += format_slot_ranges(slots)
             found.append(Problem("stray-keys", text, (node.name,), slots))
@@ -45,7 +46,8 @@ def find_stray_keys(cluster: Cluster, shards: Sequence[DurableShard]) -> list[Pr
 
 
 def _foreign_slots_with_keys(node: Member) -> SlotSet:
-    owned, foreign = node.nodes_line.slots, node.nodes_line.slots.complement()
+    owned = node.nodes_line.slots
+    foreign = node.nodes_line.slots.complement()
     # Test the permission with one slot, because thousands of denials would flood the ACL log.
     key_counts_by_slot(node, [0])
     if len(owned) < len(foreign) and _has_only_keys_of_own_slots(node):

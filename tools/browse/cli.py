@@ -119,7 +119,8 @@ def main(arguments: Sequence[str]) -> int:
 
 def create_data_view(options: argparse.Namespace) -> DataView:
     """Create a DataView from the command-line options. Raise UsageError if they are invalid."""
-    address, database = seed_address(options), cluster_urls(options)[0].database
+    address = seed_address(options)
+    database = cluster_urls(options)[0].database
     access = parse_connection_options(options).with_seed_tls_hostname(address)
     return DataView([address], access, database, may_unlock=not options.read_only)
 

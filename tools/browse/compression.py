@@ -59,7 +59,8 @@ def actual_compression_saving(samples: Sequence[NodeInfoSample]) -> dict[str, Js
     def total(name: str) -> int:
         return sum(each.info_int(name) for each in samples)
 
-    saved_bytes, data_bytes = total("compression_saved_bytes"), total("used_memory_dataset")
+    saved_bytes = total("compression_saved_bytes")
+    data_bytes = total("used_memory_dataset")
     return {
         "is_enabled": total("compression_enabled") > 0,
         "values": total("compression_values"),
@@ -92,7 +93,8 @@ class CompressionEstimate:
         #: The keys to read, in random order. None until the memory sample is complete.
         self._pending_keys: deque[WeightedKey] | None = None
         #: The current memory of all keys, and of those that may be stored inline.
-        self._all_keys_memory_bytes = self._inline_candidate_bytes = 0.0
+        self._all_keys_memory_bytes = 0.0
+        self._inline_candidate_bytes = 0.0
         self._sampled_values: list[_SampledValue] = []
         self._read_bytes = 0
         self._result: dict[str, Json] | None = None
@@ -112,7 +114,8 @@ class CompressionEstimate:
             ):
                 return {"is_growing": True, "read_keys": len(self._sampled_values)}
             if self._result is None:
-                self._result, self._sampled_values = self._compute_estimate(), []
+                self._result = self._compute_estimate()
+                self._sampled_values = []
             return self._result
 
     def _choose_keys_to_read(self, seconds: float) -> deque[WeightedKey] | None:
@@ -155,7 +158,8 @@ class CompressionEstimate:
             waiting += others
 
     def _compute_estimate(self) -> dict[str, Json]:
-        values, notes = self._sampled_values, self._warnings
+        values = self._sampled_values
+        notes = self._warnings
         if self._inline_candidate_bytes and not values:
             raise AdminError("no value could be read", "use a user with the permission +@read")
         tests = values[::_HOLDOUT_SAMPLE_STRIDE]
@@ -208,10 +212,12 @@ def _memory_breakdown(value: _SampledValue, dictionary: Dictionary | None) -> di
     """Divide the memory that a key would need in Clustrio without compression into
     `MEMORY_CATEGORIES`.
     """
-    key, form = value.key, value.inline_encoded_value
+    key = value.key
+    form = value.inline_encoded_value
     if form is None:
         return {"not_inline": key.memory_bytes or 0}
-    size, plain_bytes = len(form), _entry_memory_bytes(key, len(form))
+    size = len(form)
+    plain_bytes = _entry_memory_bytes(key, len(form))
     if size < COMPRESSIBLE_MIN_BYTES:
         return {"too_short": size, "keys": plain_bytes - size}
     block = None if dictionary is None else dictionary.compress(form)

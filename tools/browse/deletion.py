@@ -42,8 +42,11 @@ class PatternDeletion:
         #: The primaries that haven't been scanned completely.
         self._scan_cursor_by_node = dict.fromkeys(nodes.primaries, "0")
         self._keys_to_delete: set[bytes] = set()
-        self._key_name_bytes = self._scanned_count = self._deleted_count = 0
-        self._has_overlong_keys = self._is_preview_done = False
+        self._key_name_bytes = 0
+        self._scanned_count = 0
+        self._deleted_count = 0
+        self._has_overlong_keys = False
+        self._is_preview_done = False
 
     def preview(self, seconds: float) -> dict[str, Json]:
         """Continue scanning for about `seconds`, and describe the keys found so far."""

@@ -173,7 +173,9 @@ def search_keys(
     deadline_s = time.monotonic() + _SEARCH_TIME_LIMIT_S
 
     def search_node(node: Node) -> tuple[str, int, list[KeyMetadata]]:
-        cursor, scanned, keys = starts[str(node.display_number)], 0, list[bytes]()
+        cursor = starts[str(node.display_number)]
+        scanned = 0
+        keys = list[bytes]()
         while (
             scanned * len(asked) < KEYS_EXAMINED_PER_REQUEST
             and len(keys) * len(asked) < LISTED_KEYS_MAX

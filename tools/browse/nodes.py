@@ -66,10 +66,12 @@ class ReplyTooLargeError(AdminError):
 class _SizeLimitedConnection(RespConnection):
     """A `RespConnection` that aborts replies that exceed the size limit."""
 
-    remaining_bytes, reply_prefix = _REPLY_BYTES_MAX, b""
+    remaining_bytes = _REPLY_BYTES_MAX
+    reply_prefix = b""
 
     def send(self, *commands: Command) -> None:
-        self.remaining_bytes, self.reply_prefix = _REPLY_BYTES_MAX, b""
+        self.remaining_bytes = _REPLY_BYTES_MAX
+        self.reply_prefix = b""
         super().send(*commands)
 
     def receive_bytes(self) -> bytes:
@@ -103,11 +105,14 @@ class Node(Connection):
         self._rate_limit_lock = threading.Lock()
         self._batch_count = 0
         #: Both stay false until the second idle check.
-        self._is_idle = self._is_busy = False
+        self._is_idle = False
+        self._is_busy = False
         self._idle_checked_at_s = 0.0
         self._other_clients_command_count: int | None = None
         self._batch_durations_s = deque[float](maxlen=5)
-        self._retry_at_s = self._next_batch_at_s = self._round_trip_s = 0.0
+        self._retry_at_s = 0.0
+        self._next_batch_at_s = 0.0
+        self._round_trip_s = 0.0
 
     def call_pipeline(self, commands: Sequence[Command]) -> list[Reply]:
         with self.lock:
@@ -116,10 +121,8 @@ class Node(Connection):
             try:
                 found = super().call_pipeline(commands)
             except (UnreachableError, ReplyError) as failure:
-                self.last_error, self._retry_at_s = (
-                    failure,
-                    time.monotonic() + _RETRY_AFTER_FAILURE_S,
-                )
+                self.last_error = failure
+                self._retry_at_s = time.monotonic() + _RETRY_AFTER_FAILURE_S
                 raise
             self.last_error = None
             self.sent_command_counts.update(as_text(args[0]).lower() for args in commands)
@@ -204,7 +207,8 @@ class NodePool:
         self.seeds = seeds
         self.connection_options = access
         self.database = database
-        self.is_cluster = self.is_closed = False
+        self.is_cluster = False
+        self.is_closed = False
         self.members: list[Node] = []
         self.primaries: list[Node] = []
         self._nodes_by_address: dict[Address, Node] = {}
@@ -279,7 +283,8 @@ class NodePool:
                 self._get_or_create_node(address).display_number = number
         for address, line in lines_by_address.items():
             node = self._get_or_create_node(address)
-            node.slots, node.shard_index = line.slots, shard_of[address]
+            node.slots = line.slots
+            node.shard_index = shard_of[address]
         self.is_cluster = True
         self.members = sorted(
             map(self._get_or_create_node, lines_by_address), key=lambda node: node.display_number

@@ -97,7 +97,8 @@ def _length_prefixed(text: bytes) -> bytes:
 
 
 def _encode_hash_or_set(texts: Sequence[bytes], has_values: bool) -> bytes | None:
-    count, longest = len(texts) // (1 + has_values), max(map(len, texts))
+    count = len(texts) // (1 + has_values)
+    longest = max(map(len, texts))
     if (
         not has_values
         and longest < 19
@@ -124,7 +125,8 @@ def _encode_hash_or_set(texts: Sequence[bytes], has_values: bool) -> bytes | Non
 def _encode_sorted_set(texts: Sequence[bytes]) -> bytes | None:
     if len(texts) % 2:
         raise ValueError("the reply isn't a list of members and scores")
-    members, scores = texts[::2], [float(each) for each in texts[1::2]]
+    members = texts[::2]
+    scores = [float(each) for each in texts[1::2]]
     count = len(members)
     if count > _LISTPACK_ENTRIES_MAX or max(map(len, members)) > _LISTPACK_VALUE_MAX_BYTES:
         return None

@@ -189,7 +189,8 @@ class _PickleMachine:
         return [self._stack.pop() for _ in range(count)][::-1]
 
     def _pop_to_mark(self) -> list[object]:
-        items, self._stack = self._stack, self._metastack.pop()
+        items = self._stack
+        self._stack = self._metastack.pop()
         return items
 
     def _top_container(self) -> _Placeholder:

@@ -111,7 +111,8 @@ class _ValueReader:
         return reply
 
     def read_page(self, cursor: str) -> dict[str, Json]:
-        kind, size = self._metadata.type, self._metadata.memory_bytes or 0
+        kind = self._metadata.type
+        size = self._metadata.memory_bytes or 0
         if kind == _JSON_TYPE and size > DECODED_BYTES_MAX:
             return {"note": "The document is too large to display: try JSON.GET with a path."}
         if kind == _JSON_TYPE:

@@ -105,7 +105,8 @@ class DataView:
             case "compression", _:
                 estimate = self._estimate
                 if estimate is None or body.get("again"):
-                    self._estimate = estimate = CompressionEstimate(self.sample)
+                    estimate = CompressionEstimate(self.sample)
+                    self._estimate = estimate
                 return estimate.continue_estimate(_SAMPLING_TIME_PER_REQUEST_S)
             case "pattern", {"pattern": str(pattern)}:
                 return self.sample.pattern_details(pattern)
@@ -123,9 +124,8 @@ class DataView:
                 self._console.apply_edit(_unescape_args(args), _unescape_args(read), version)
                 return {}
             case "preview", {"pattern": str(pattern)}:
-                self._deletion = deletion = PatternDeletion(
-                    self.nodes, pattern, self._are_writes_allowed
-                )
+                deletion = PatternDeletion(self.nodes, pattern, self._are_writes_allowed)
+                self._deletion = deletion
                 return deletion.preview(_SAMPLING_TIME_PER_REQUEST_S)
             case "preview", {"ticket": str(ticket)}:
                 return self._find_deletion(ticket).preview(_SAMPLING_TIME_PER_REQUEST_S)

@@ -50,7 +50,8 @@ def print_hit_ratio_report(options: argparse.Namespace) -> int:
 
 
 def _fetch_curve(options: argparse.Namespace) -> MissRatioCurve:
-    address, access = seed_address(options), parse_connection_options(options)
+    address = seed_address(options)
+    access = parse_connection_options(options)
     with ExitStack() as stack:
         connections = [stack.enter_context(Connection(address, access))]
         if "cluster_enabled:1" in connections[0].call_str("INFO", "cluster"):

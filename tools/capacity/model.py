@@ -152,13 +152,15 @@ def compute_sizing(
     bottleneck = max(needed, key=lambda name: needed[name])
     primaries = needed[bottleneck]
     if primaries < MIN_PRIMARIES:
-        bottleneck, primaries = "majority", MIN_PRIMARIES
+        bottleneck = "majority"
+        primaries = MIN_PRIMARIES
     if primaries > SLOT_COUNT:
         raise ValueError(
             f"{primaries:,} primaries are needed, but there are only {SLOT_COUNT:,} slots: "
             "use larger machines"
         )
-    per_node, copied_bytes = data_bytes / primaries, uncompressed_bytes / primaries
+    per_node = data_bytes / primaries
+    copied_bytes = uncompressed_bytes / primaries
     fitting_nodes = min(
         usable_bytes / max(1, per_node + costs.empty_node_bytes),
         # After failovers, all nodes of a machine may be primaries.

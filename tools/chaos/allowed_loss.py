@@ -58,7 +58,8 @@ def allowed_loss(
     """
     if is_confirmed:
         return None
-    start_ms, end_ms = failure.start_ms, failure.end_ms
+    start_ms = failure.start_ms
+    end_ms = failure.end_ms
     first_ms = max(
         min(start_ms, failure.replication_stopped_ms) - MAX_REPLICATION_LAG_MS,
         failure.replicated_until_ms,

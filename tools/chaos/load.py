@@ -199,8 +199,13 @@ class LoadGenerator:
         self, client: OutcomeReportingClient, name: str, plan: WorkloadPlan, step: WorkloadRequest
     ) -> str:
         """Send a request, and record and return its outcome."""
-        kind, start_ms = plan.kind, self._recorder.now_ms()
-        value, reply, replicas, error, address = step.value, None, None, "", None
+        kind = plan.kind
+        start_ms = self._recorder.now_ms()
+        value = step.value
+        reply = None
+        replicas = None
+        error = ""
+        address = None
         outcome = OUTCOME_OK
         first_key = str(step.commands[-2][1]) if len(step.commands) > 1 else step.key
         waits: list[Command] = []
@@ -216,9 +221,12 @@ class LoadGenerator:
             elif kind == COUNTER_WORKLOAD:
                 reply = parse_value_untrusted(replies[-1])
         except NotExecutedError as refusal:
-            outcome, error = OUTCOME_FAIL, str(refusal)
+            error = str(refusal)
+            outcome = OUTCOME_FAIL
         except UnknownOutcomeError as unknown:
-            outcome, error, address = OUTCOME_UNKNOWN, str(unknown), unknown.address
+            error = str(unknown)
+            outcome = OUTCOME_UNKNOWN
+            address = unknown.address
         self._recorder.on_operation(
             Operation(
                 client=name,

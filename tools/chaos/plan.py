@@ -363,7 +363,8 @@ def _parse_fault_kinds(value: object, where: str) -> tuple[str, ...]:
 
 
 def _parse_guarantees(value: object, where: str) -> Guarantees:
-    table, defaults = _PlanTable(value, where), Guarantees()
+    table = _PlanTable(value, where)
+    defaults = Guarantees()
     tolerance = _choice_parser(ANOMALY_TOLERANCE_LEVELS)
     seconds = _number_parser(0, 3600)
     guarantees = Guarantees(
@@ -388,7 +389,8 @@ def _parse_guarantees(value: object, where: str) -> Guarantees:
 
 def plan_from_dict(value: object) -> Plan:
     """Build a plan from parsed TOML or JSON, raising BadPlanError if it is invalid."""
-    table, defaults = _PlanTable(value, "plan"), Plan("")
+    table = _PlanTable(value, "plan")
+    defaults = Plan("")
     no_tables: list[_PlanTable] = []
     duration_s = table.pop_optional("duration_s", _number_parser(0.5, 86_400), defaults.duration_s)
     plan = Plan(

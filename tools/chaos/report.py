@@ -81,7 +81,9 @@ def fault_rows(history: History, verdict: Verdict) -> list[tuple[str, ...]]:
     rows: list[tuple[str, ...]] = []
     failovers = {failover.start_ms: failover for failover in verdict.failovers}
     for effect in verdict.fault_effects:
-        fault, lost, remedy = effect.fault, "none", ""
+        fault = effect.fault
+        lost = "none"
+        remedy = ""
         label = describe_fault(
             fault if fault.has_happened else attrs.evolve(fault, note="didn't happen")
         )
@@ -229,7 +231,8 @@ def stats_rows(stats: RunStats, limits: Guarantees) -> list[tuple[str, str, str,
 
 def text_report(history: History, verdict: Verdict) -> str:
     """Return the report as text. Only JSON and HTML list the anomalies that the plan allows."""
-    plan, faults = history.plan, fault_rows(history, verdict)
+    plan = history.plan
+    faults = fault_rows(history, verdict)
     violations = [f"VIOLATED {each.checker}: {each.text}" for each in verdict.violations]
     if rest := violations[LISTED_FINDINGS_MAX:]:
         violations[LISTED_FINDINGS_MAX:] = [f"         and {len(rest)} more"]

@@ -59,7 +59,8 @@ def draw_timeline(history: History, width: int, end_ms: float | None = None) -> 
 
 
 def _to_timeline_fault(fault: FaultSpan, node_count: int) -> Fault:
-    full, nodes = describe_fault(fault), abbreviate_node_names(fault.nodes, node_count)
+    full = describe_fault(fault)
+    nodes = abbreviate_node_names(fault.nodes, node_count)
     short = f"{fault.kind} {nodes}".strip()
     names = (full, full.partition(" (")[0], short, fault.kind)
     return Fault(fault.start_ms, fault.end_ms, names, nodes)
@@ -198,7 +199,9 @@ def _draw_latency(canvas: Canvas, operations: Sequence[Operation]) -> None:
     step_ms = canvas.end_ms / len(buckets)
     canvas.add_heading("latency in ms: median and 99th percentile (dashed)")
     canvas.next_row_y += 4
-    top, low, high = canvas.next_row_y, log10(_LATENCY_RANGE_MS[0]), log10(_LATENCY_RANGE_MS[1])
+    top = canvas.next_row_y
+    low = log10(_LATENCY_RANGE_MS[0])
+    high = log10(_LATENCY_RANGE_MS[1])
 
     def height(latency_ms: float) -> float:
         bounded = min(max(latency_ms, _LATENCY_RANGE_MS[0]), _LATENCY_RANGE_MS[1])

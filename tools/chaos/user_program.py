@@ -37,7 +37,8 @@ class UserProgram:
         """Start the program, run the block once it has connected, and wait for it to exit."""
         done_file = cluster.directory / "chaos-done"
         connections = cluster.relay.total_client_connections
-        process = self._process = self._start(cluster, done_file)
+        process = self._start(cluster, done_file)
+        self._process = process
         try:
             poll_until(
                 lambda: (

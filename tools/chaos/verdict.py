@@ -99,7 +99,8 @@ def check_history(history: History) -> Verdict:
     losses = check_lost_writes(history, windows)
     reads = check_reads(history, windows, losses)
     search_results = check_linearizability(history)
-    gaps, failovers = find_gaps(history), find_failovers(history)
+    gaps = find_gaps(history)
+    failovers = find_failovers(history)
     split_brain_periods = find_split_brains(history)
     by_slot: dict[int, float] = {}
     for gap in gaps:

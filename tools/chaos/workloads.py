@@ -115,12 +115,14 @@ class Workload:
         return _Key(f"{self.name}:{self._created_key_count}")
 
     def next_request(self) -> WorkloadRequest:
-        kind, index = self.plan.kind, self._rng.randrange(len(self._active_keys))
+        kind = self.plan.kind
+        index = self._rng.randrange(len(self._active_keys))
         key = self._active_keys[index]
         if self._rng.random() < self.plan.read_fraction:
             return WorkloadRequest(ACTION_READ, key.name, None, read_commands(kind, key.name))
         if key.write_count >= self.plan.writes_per_key:
-            key = self._active_keys[index] = self._new_key()
+            key = self._new_key()
+            self._active_keys[index] = key
             self.key_names.append(key.name)
         key.write_count += 1
         element = self._element_generator.next()

@@ -13,7 +13,8 @@ from .replies import Json, escape_unprintable, reply_text
 
 def explain_key(client: ClusterConnection, key: bytes) -> dict[str, Json]:
     """Collect information about a key."""
-    tag, slot = hash_tag(key), key_slot(key)
+    tag = hash_tag(key)
+    slot = key_slot(key)
     found: dict[str, Json] = {
         "key": key.decode(errors="backslashreplace"),
         "hash_tag": None if tag == key else tag.decode(errors="backslashreplace"),
@@ -85,7 +86,9 @@ def format_key_explanation(found: Mapping[str, Json]) -> str:
         return "\n".join([*lines, f"(error) {found['error']}"])
     if not found["exists"]:
         return "\n".join([*lines, "value     the key does not exist"])
-    memory, expires, idle = found["memory_bytes"], found["expires_in_s"], found["idle_s"]
+    memory = found["memory_bytes"]
+    expires = found["expires_in_s"]
+    idle = found["idle_s"]
     value = f"{found['type']}, stored as {found['encoding']}"
     if isinstance(memory, int):
         value += f", {format_size(memory)}"

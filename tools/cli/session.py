@@ -94,9 +94,11 @@ class Shell:
 
     def _explain(self, args: Sequence[bytes]) -> bool:
         if len(args) == 1:
-            found, describe = explain_key(self.client, args[0]), format_key_explanation
+            found = explain_key(self.client, args[0])
+            describe = format_key_explanation
         elif len(args) >= 3 and args[0].upper() == b"FT.SEARCH":
-            found, describe = explain_search(self.client, args[1:]), format_search_explanation
+            found = explain_search(self.client, args[1:])
+            describe = format_search_explanation
         else:
             print("(error) usage: explain KEY, or explain FT.SEARCH INDEX QUERY")
             return False

@@ -155,7 +155,8 @@ def _parse_resp3_documents(
     reply: TypedReply, size: int
 ) -> tuple[TypedReply, list[_Document], _Replies]:
     """Parse a RESP3 reply, which may also contain warnings."""
-    parts, nothing = _as_map(reply), TypedReply(b"*", ())
+    parts = _as_map(reply)
+    nothing = TypedReply(b"*", ())
     documents: list[_Document] = [
         (
             [_require_field(result, name) for name in (b"id", b"score")[:size]],

@@ -109,7 +109,8 @@ def program_command() -> str:
     """Return the command that runs this program: its name, or its path if it isn't on PATH."""
     from ...node.platforms import shell
 
-    path, name = sys.argv[0], "clustrio"
+    path = sys.argv[0]
+    name = "clustrio"
     is_script = Path(path).name.lower() in (name, f"{name}.exe")
     return shell.quote(path) if is_script and shutil.which(name) is None else name
 

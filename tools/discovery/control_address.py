@@ -48,7 +48,8 @@ def publish_address(name: str, address: ControlAddress) -> Iterator[str]:
         # Remove stale files with our URL. They look alive only because we now use their port.
         if (found := _maybe_live_address(other)) is not None and found.url == address.url:
             _address_file_path(other).unlink(missing_ok=True)
-    chosen, number = name, 1
+    chosen = name
+    number = 1
     while True:
         path = _address_file_path(chosen)
         try:

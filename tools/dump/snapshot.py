@@ -139,8 +139,15 @@ class _KeyStatsCollector(SnapshotSink):
         elements = element_count(value)
         names = VALKEY_TYPE_NAMES if is_valkey_version(self.rdb_version) else TYPE_NAMES
         entry = KeyEntry(
-            *(size, database, key, name, names[type_number], elements),
-            *(expire_at_ms, idle_s, frequency),
+            size,
+            database,
+            key,
+            name,
+            names[type_number],
+            elements,
+            expire_at_ms,
+            idle_s,
+            frequency,
         )
         self._add_key(entry)
 

@@ -43,7 +43,8 @@ class _BackgroundGarbageCollector:
                 stop = threading.Event()
                 thread = threading.Thread(None, self._run, THREAD_NAME, [stop], daemon=True)
                 thread.start()
-                self._thread_and_stop_event, self._saved_gc_threshold = (thread, stop), 0
+                self._thread_and_stop_event = (thread, stop)
+                self._saved_gc_threshold = 0
             self._user_count += 1
             self._suspend_automatic_gc()
 
@@ -59,7 +60,8 @@ class _BackgroundGarbageCollector:
 
     def after_fork(self) -> None:
         """Resume automatic collection in a child process, which has none of our threads."""
-        self._lock, self._user_count = threading.Lock(), 0
+        self._lock = threading.Lock()
+        self._user_count = 0
         if self._thread_and_stop_event is not None:
             self._resume_automatic_gc()
 

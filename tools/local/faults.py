@@ -35,7 +35,8 @@ class Fault(Generic[NodeT_co]):
 
     def undo(self) -> None:
         """Remove the fault, without waiting for a cluster to recover. This method is idempotent."""
-        undo, self._undo = self._undo, None
+        undo = self._undo
+        self._undo = None
         if undo is not None:
             undo()
 

@@ -29,7 +29,9 @@ class Request:
     """A client's request, as it was before it ran."""
 
     def __init__(self, session: Session, command: Command, args: list[bytes]) -> None:
-        self.session, self.command, self.args = session, command, list(args)
+        self.session = session
+        self.command = command
+        self.args = list(args)
         self.name = command.full_name
         #: The commands that the request runs: the request itself, or the transaction of an EXEC.
         self.calls = [
@@ -60,8 +62,11 @@ class ScriptedReplies:
     """The scripted replies of one node."""
 
     def __init__(self, machine: Machine, disconnect: Callable[[Session], None]) -> None:
-        self._gate, self._clients, self._disconnect = machine.gate, machine.clients, disconnect
-        self._original_run, self._original_unpark = self._gate.check_and_run, self._clients.unpark
+        self._gate = machine.gate
+        self._clients = machine.clients
+        self._disconnect = disconnect
+        self._original_run = self._gate.check_and_run
+        self._original_unpark = self._clients.unpark
         self._rules: list[ScriptedReply] = []
         self._observer: Observer | None = None
 

@@ -32,7 +32,8 @@ def main() -> NoReturn:
     try:
         # Move the pipes away from the standard streams, which extensions may use. On Windows,
         # loading a DLL can also hang while a thread is reading from standard input.
-        fault_pipe, confirmation_pipe = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(1), "wb", 0)
+        fault_pipe = os.fdopen(os.dup(0), "rb")
+        confirmation_pipe = os.fdopen(os.dup(1), "wb", 0)
         launch = json.loads(fault_pipe.readline())
         os.chdir(launch["directory"])
         _redirect_streams(os.open(os.devnull, os.O_RDONLY), 0)

@@ -15,7 +15,10 @@ from .system_load import timeout_scale_factor
 
 SCRIPT_RESET_REQUESTS: Final = ("SCRIPT FLUSH SYNC", "FUNCTION FLUSH SYNC")
 STATISTICS_RESET_REQUESTS: Final = (
-    *("SLOWLOG RESET", "LATENCY RESET", "ACL LOG RESET", "CONFIG RESETSTAT"),
+    "SLOWLOG RESET",
+    "LATENCY RESET",
+    "ACL LOG RESET",
+    "CONFIG RESETSTAT",
 )
 #: Follows our own CONFIG RESETSTAT. If it is missing, a client has erased the statistics.
 _MARKER_COMMAND: Final = "slowlog|help"
@@ -40,8 +43,14 @@ _HARMLESS_COMMANDS: Final = frozenset(
 )
 #: A reset undoes these commands, but restoring the keys doesn't.
 _DESTRUCTIVE_COMMANDS: Final = (
-    *("flushall", "flushdb", "swapdb", "script|flush"),
-    *("function|delete", "function|flush", "function|load", "function|restore"),
+    "flushall",
+    "flushdb",
+    "swapdb",
+    "script|flush",
+    "function|delete",
+    "function|flush",
+    "function|load",
+    "function|restore",
 )
 _LOADING_COMMANDS: Final = ("script|load", "function|load", "function|restore")
 #: These fields of INFO count data that a node has deleted by itself, as when a test freezes time.
@@ -106,7 +115,8 @@ def _executed_commands(call: Call) -> Iterator[tuple[str, int, list[str], bool]]
 
 def count_changes(ports: Sequence[int], password: str | None, own: object) -> Changes:
     """Count the commands that have changed some nodes. `own` stands for the caller's changes."""
-    data_count = other_count = 0
+    data_count = 0
+    other_count = 0
     is_empty = True
     try:
         for port in ports:

@@ -132,7 +132,8 @@ class RuleFactory:
     def __init__(
         self, exit_stack: contextlib.ExitStack, command_names: Callable[[], list[str]]
     ) -> None:
-        self._exit_stack, self._command_names = exit_stack, command_names
+        self._exit_stack = exit_stack
+        self._command_names = command_names
         self._directory: Path | None = None
 
     def create(

@@ -112,7 +112,8 @@ class ServerProcess:
     def stop(self) -> None:
         """Stop the server's processes and remove its directory. This method is idempotent."""
         _running_servers.discard(self)
-        process, self._process = self._process, None
+        process = self._process
+        self._process = None
         if process is not None:
             _terminate(process)
         if self._reserved_port is not None:

@@ -153,7 +153,8 @@ def _slot_ownership_changes(
             if moved:
                 text = f"{moved.text()} moved from {old.name} to {new.name}"
                 yield ViewChange("moved", new.name, text, moved.text())
-    old_slots, new_slots = _covered_slots(before), _covered_slots(after)
+    old_slots = _covered_slots(before)
+    new_slots = _covered_slots(after)
     if lost := old_slots - new_slots:
         yield ViewChange("uncovered", "", f"no node owns {lost.text()} anymore", lost.text())
     if found := new_slots - old_slots:

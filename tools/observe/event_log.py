@@ -155,7 +155,8 @@ class EventLog:
     ) -> list[Event]:
         """Record that a fault was injected into a node."""
         node = self._nodes[number]
-        node.injected_fault, node.has_crashed = fault, by == "crash"
+        node.injected_fault = fault
+        node.has_crashed = by == "crash"
         node.are_lost_writes_logged = False
         if fault != "throttle":
             node.silent_since = t
@@ -164,8 +165,11 @@ class EventLog:
     def record_fault_removed(self, t: float, number: int) -> list[Event]:
         """Record that a node's fault was removed."""
         node = self._nodes[number]
-        fault, node.injected_fault, node.silent_since = node.injected_fault, None, None
-        node.has_stopped_in_minority = node.has_crashed = False
+        fault = node.injected_fault
+        node.injected_fault = None
+        node.silent_since = None
+        node.has_stopped_in_minority = False
+        node.has_crashed = False
         if fault != "throttle" and not node.is_removed:
             # The node may have been replaced, and has missed the latest writes.
             node.is_syncing = True
@@ -243,7 +247,8 @@ class EventLog:
 
     def handle_report(self, t: float, node_id: str, kind: str, fields: ReportFields) -> list[Event]:
         """Handle a report from a node's gossip core. `kind` is the name of the event class."""
-        number, method = self._node_number_by_id.get(node_id), _REPORT_HANDLERS.get(kind)
+        number = self._node_number_by_id.get(node_id)
+        method = _REPORT_HANDLERS.get(kind)
         if method is None:
             return []
         if number is None:
@@ -262,7 +267,8 @@ class EventLog:
 
     def _on_node_suspected(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:
         node = self._node_named_in_field(fields)
-        is_early, by.next_suspicion_is_early = by.next_suspicion_is_early, False
+        is_early = by.next_suspicion_is_early
+        by.next_suspicion_is_early = False
         if (
             node is None
             or not by.slots
@@ -277,7 +283,8 @@ class EventLog:
             return []
         if node.silent_since is None:
             node.silent_since = t if is_early else t - self.node_timeout_ms
-        count, needed = len(node.suspected_by), self._quorum()
+        count = len(node.suspected_by)
+        needed = self._quorum()
         events = [
             _make_event(t, "suspected", n=node.number, by=by.number, count=count, needed=needed)
         ]
@@ -326,8 +333,10 @@ class EventLog:
         node = self._node_named_in_field(fields)
         if node is None or node.is_failed:
             return []
-        node.is_failed, node.first_marked_failed_by = True, by.number
-        needed, voters = self._quorum(), self._voter_count()
+        node.is_failed = True
+        node.first_marked_failed_by = by.number
+        needed = self._quorum()
+        voters = self._voter_count()
         events = [
             _make_event(t, "failed", n=node.number, by=by.number, needed=needed, voters=voters)
         ]
@@ -377,13 +386,15 @@ class EventLog:
         if node.replica_of is None:
             return []
         former = self._nodes.get(node.replica_of)
-        node.replica_of, node.is_syncing = None, False
+        node.replica_of = None
+        node.is_syncing = False
         if former is None or fields["reason"] not in _FAILOVER_PROMOTION_REASONS:
             return [_make_event(t, "role", n=node.number, of=None, why=fields["reason"])]
         epoch = self._won_epoch_by_node.pop(node.number, former.epoch + 1)
         node.epoch = max(node.epoch, epoch)
         after = None if former.silent_since is None else round(t - former.silent_since, 1)
-        slots, former.slots = former.slots, SlotSet()
+        slots = former.slots
+        former.slots = SlotSet()
         former.failover_successor = node.number
         node.slots |= slots
         extra_fields = {"place": former.number, "epoch": epoch, "after": after}
@@ -405,7 +416,9 @@ class EventLog:
         if primary is None or primary.number == node.replica_of:
             return []
         was_primary = node.replica_of is None
-        node.replica_of, node.is_syncing, node.failover_successor = primary.number, True, None
+        node.replica_of = primary.number
+        node.is_syncing = True
+        node.failover_successor = None
         why = "replaced" if was_primary else "sibling"
         if fields["reason"] == "COMMAND":
             # To take over the slots of a lost shard, a node briefly replicates that shard's
@@ -473,7 +486,8 @@ class EventLog:
         The node number keeps referring to the old node until that node has no slots left.
         """
         node = self._nodes[number]
-        node.node_id_after_wipe, node.deferred_became_replica_report = node_id, None
+        node.node_id_after_wipe = node_id
+        node.deferred_became_replica_report = None
         return [_make_event(t, "empty", n=number), *self._adopt_due_replacement_ids(t)]
 
     def _handle_wiped_node_report(
@@ -524,8 +538,11 @@ class EventLog:
         self._node_number_by_id[node.node_id] = number
         if is_removed == node.is_removed:
             return []
-        node.is_removed, node.replica_of, node.failover_successor = is_removed, None, None
-        node.is_syncing = node.is_failed = False
+        node.is_removed = is_removed
+        node.replica_of = None
+        node.failover_successor = None
+        node.is_syncing = False
+        node.is_failed = False
         return [_make_event(t, "member", n=number, removed=is_removed)]
 
     def record_owned_slots(self, t: float, number: int, slots: SlotSet) -> list[Event]:

@@ -64,7 +64,8 @@ def parse_plan(items: Sequence[Any]) -> ClusterPlanReply:
 
 def format_shape(plan: Mapping[str, object]) -> str:
     """Format the shape in a plan's JSON, for example as "3 shards with 1 replica each"."""
-    shards, replicas = plan["shards"], plan["replicas"]
+    shards = plan["shards"]
+    replicas = plan["replicas"]
     if shards is None:
         return "no shape"
     assert isinstance(shards, int)

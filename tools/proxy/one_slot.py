@@ -163,15 +163,18 @@ class OneSlotRewriter:
         return reply if path is None else self._remove_tag_at_path(reply, path)
 
     def _remove_tag_at_path(self, reply: bytes, path: tuple[int, ...]) -> bytes:
-        kind, size = reply[:1], reply[1 : reply.find(b"\r\n")]
+        kind = reply[:1]
+        size = reply[1 : reply.find(b"\r\n")]
         if not path:
             return bulk(_bulk_contents(reply).removeprefix(self.tag)) if kind == b"$" else reply
         if kind not in b"*%" or size == b"-1":
             return reply
-        found, (position, *rest) = split_raw_elements(reply), path
+        found = split_raw_elements(reply)
+        (position, *rest) = path
         if kind == b"%":
             # In RESP3, XREAD replies with a map whose keys are the stream names.
-            chosen, rest = range(0, len(found), 2), []
+            chosen = range(0, len(found), 2)
+            rest = []
         else:
             chosen = (
                 range(len(found))

@@ -27,7 +27,9 @@ class ReplacedNodeDetector:
     def __init__(
         self, topology: Topology, contexts: Callable[[], TlsContexts | None], login: Sequence[str]
     ) -> None:
-        self._topology, self._tls_contexts, self._login = topology, contexts, login
+        self._topology = topology
+        self._tls_contexts = contexts
+        self._login = login
         self._links: dict[Address, Link] = {}
         self._nodes_to_check: set[Address] = set()
         self._idle_task = trio.lowlevel.ParkingLot()
@@ -48,7 +50,8 @@ class ReplacedNodeDetector:
             if not self._nodes_to_check:
                 self._replaced_nodes.clear()
                 await self._idle_task.park()
-            addresses, self._nodes_to_check = self._nodes_to_check, set()
+            addresses = self._nodes_to_check
+            self._nodes_to_check = set()
             silent = addresses - (await self._call_all(addresses, ["PING"])).keys()
             self._replaced_nodes &= silent
             self._replaced_nodes = await self._find_replaced(silent) if silent else set()

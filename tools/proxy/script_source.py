@@ -107,8 +107,14 @@ local server = redis;
 """
 #: Commands whose reply includes the key that they popped from.
 POP_COMMANDS_RETURNING_KEY: Final = (
-    *("blpop", "brpop", "bzpopmin", "bzpopmax"),
-    *("lmpop", "blmpop", "zmpop", "bzmpop"),
+    "blpop",
+    "brpop",
+    "bzpopmin",
+    "bzpopmax",
+    "lmpop",
+    "blmpop",
+    "zmpop",
+    "bzmpop",
 )
 #: These commands would affect untagged keys. Scripts get the same "not allowed" error as for MULTI.
 _COMMANDS_DENIED_TO_SCRIPTS: Final = ("dbsize", "flushall", "flushdb", "randomkey")

@@ -19,7 +19,9 @@ class FixtureData:
     """The state of one node. The methods raise OSError or CallError if the node doesn't work."""
 
     def __init__(self, port: int, password: str | None, stack: contextlib.ExitStack) -> None:
-        self._port, self._password, self._stack = port, password, stack
+        self._port = port
+        self._password = password
+        self._stack = stack
         self._connect()
         role, clients = self._call_all(["ROLE"], ["CLIENT", "LIST"])
         self._is_primary = role[0] == b"master"
@@ -68,16 +70,19 @@ class FixtureData:
     def restore(self) -> None:
         """Disconnect the busy clients of the last test, and undo its changes to keys."""
         try:
-            clients, was_tracking = self._call_all(["CLIENT", "LIST"])[0], True
+            clients = self._call_all(["CLIENT", "LIST"])[0]
+            was_tracking = True
         except OSError:
             # The test has disconnected all clients, so any key may have changed.
             self._connection.close()
             self._connect()
-            clients, was_tracking = self._call_all(["CLIENT", "LIST"])[0], False
+            clients = self._call_all(["CLIENT", "LIST"])[0]
+            was_tracking = False
         for each in client_ids(clients, only_busy=True) - self._fixture_clients - {self._id}:
             self._call_all(["CLIENT", "KILL", "ID", each])
         indexes = self._used_databases()
-        changed, self._changed_keys = self._changed_keys | self._stream_keys, set()
+        changed = self._changed_keys | self._stream_keys
+        self._changed_keys = set()
         for index in indexes if changed or not was_tracking else ():
             saved = self._databases.get(index, {})
             if not was_tracking:

@@ -64,7 +64,8 @@ class _SharedServers:
     def _reset(self) -> None:
         from ..local.errors import NodeDownError
 
-        reported, self._reported_crash = self._reported_crash, ""
+        reported = self._reported_crash
+        self._reported_crash = ""
         try:
             self.servers.reset()
         except NodeDownError as failure:
@@ -97,7 +98,8 @@ class _SharedServers:
             for definition, request in self._data_fixtures.items():
                 # pytest has no public way to tear a fixture down early.
                 stack.callback(definition.finish, request)
-            self._data_fixtures, self._has_leftovers = {}, False
+            self._data_fixtures = {}
+            self._has_leftovers = False
 
     def _restore_keys(self) -> bool:
         """Restore the fixtures' keys. Return False if that fails or isn't sufficient."""
@@ -239,7 +241,9 @@ class Isolation:
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, None, None]:
         """Restore the servers before any of the test's fixtures can use them."""
         __tracebackhide__ = True
-        previous, self._prepared, self._has_test_started = self._prepared, [], False
+        previous = self._prepared
+        self._prepared = []
+        self._has_test_started = False
         self._item = item
         self._restore_used_servers(item)
         # No hook runs when `getfixturevalue()` returns a cached fixture, so a later reset would

@@ -42,7 +42,8 @@ def check_not_patched(config: pytest.Config) -> None:
 
 def start_if_requested(config: pytest.Config, options: argparse.Namespace) -> None:
     """Start the server before conftest.py or Django's settings can read REDIS_URL or connect."""
-    port, is_cluster = options.clustrio_port, options.clustrio_cluster
+    port = options.clustrio_port
+    is_cluster = options.clustrio_cluster
     if options.help or not (options.clustrio or is_cluster or port is not None):
         return
     from ..local.errors import LocalServerError, PortInUseError

@@ -65,7 +65,8 @@ def primary_from_args(args: list[bytes], sentinel: Sentinel) -> Primary:
 
 
 def _encode_instances(session: Session, sentinel: Sentinel, instances: list[Instance]) -> bytes:
-    state, now = sentinel.state, sentinel.now()
+    state = sentinel.state
+    now = sentinel.now()
     return array([encode_instance(state, each, now, session.encoder) for each in instances])
 
 
@@ -156,7 +157,9 @@ def check_quorum(session: Session, args: list[bytes], sentinel: Sentinel) -> byt
 @since("3.2.0", "O(N) in the number of instances")
 def info_cache(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Returns the cached INFO output of primaries and their replicas."""
-    state, now, encoder = sentinel.state, sentinel.now(), session.encoder
+    state = sentinel.state
+    now = sentinel.now()
+    encoder = session.encoder
     reply = []
     for name in dict.fromkeys(args[2:]):
         primary = state.primaries.get(decode_lossless(name))
@@ -178,7 +181,8 @@ def info_cache(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes
 @since("2.8.4", "O(N) in the number of scripts")
 def pending_scripts(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Lists the scripts that are running or waiting."""
-    now, jobs = sentinel.now(), []
+    now = sentinel.now()
+    jobs = []
     for job in sentinel.state.script_jobs:
         started_at = job.started_at
         is_running = started_at is not None
@@ -292,8 +296,10 @@ def fail_over(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
 @since("2.8.4")
 def monitor(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Starts monitoring a primary."""
-    name, host = decode_lossless(args[2]), decode_lossless(args[3])
-    quorum, port = parse_int_or_raise(args[5]), parse_int_or_raise(args[4])
+    name = decode_lossless(args[2])
+    host = decode_lossless(args[3])
+    quorum = parse_int_or_raise(args[5])
+    port = parse_int_or_raise(args[4])
     if quorum <= 0:
         raise CommandError(b"ERR Quorum must be 1 or greater.")
     reject_control_characters("Master name", name)
@@ -354,7 +360,8 @@ def flush_config(session: Session, args: list[bytes], sentinel: Sentinel) -> byt
 @since("7.0.0")
 def debug(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Lists or changes periods and timeouts, in milliseconds."""
-    timings, option_args = sentinel.state.timings, [*map(decode_lossless, args[2:])]
+    timings = sentinel.state.timings
+    option_args = [*map(decode_lossless, args[2:])]
     if not option_args:
         pairs = [
             encode_bulk(each.name.upper().replace("_", "-"))

@@ -16,7 +16,10 @@ from .core.state import Instance, is_ip
 
 #: Errors that close a connection. A protocol error means that the peer is not a Redis server.
 _CONNECTION_ERRORS: Final = (
-    *(OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError),
+    OSError,
+    trio.BrokenResourceError,
+    trio.ClosedResourceError,
+    trio.TooSlowError,
     hiredis.ProtocolError,
 )
 
@@ -42,7 +45,8 @@ class InstanceConnection:
 
     async def run(self, contexts: TlsContexts | None, source: str | None) -> None:
         """Connect, then send commands and receive replies until the connection is lost."""
-        connection_id, host = self._connect_request.connection, self._connect_request.host
+        connection_id = self._connect_request.connection
+        host = self._connect_request.host
         with self.cancel_scope, contextlib.suppress(*_CONNECTION_ERRORS):
             stream = await dial(host, self._connect_request.port, contexts, source=source)
             try:
@@ -68,7 +72,8 @@ class InstanceConnection:
                     while True:
                         await self._unsent_data_event.wait()
                         self._unsent_data_event = trio.Event()
-                        data, self._unsent_bytes = self._unsent_bytes, b""
+                        data = self._unsent_bytes
+                        self._unsent_bytes = b""
                         await stream.send_all(data)
                 nursery.cancel_scope.cancel()
 

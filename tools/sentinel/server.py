@@ -36,9 +36,9 @@ from .sentinel import COMMANDS, Sentinel
 EXIT_SIMULATED_CRASH: Final = 99
 #: The regular server commands that sentinels also support.
 _INHERITED_SERVER_COMMANDS: Final = (
-    *("ACL", "AUTH", "CLIENT", "COMMAND", "HELLO", "PING", "QUIT", "RESET", "SHUTDOWN"),
-    *("SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE"),
-)
+    "ACL", "AUTH", "CLIENT", "COMMAND", "HELLO", "PING", "QUIT", "RESET", "SHUTDOWN",
+    "SUBSCRIBE", "UNSUBSCRIBE", "PSUBSCRIBE", "PUNSUBSCRIBE",
+)  # fmt: skip
 #: A nonexistent signal number, reported for scripts that could not be started.
 _SCRIPT_NOT_STARTED_SIGNAL: Final = 99
 
@@ -106,7 +106,8 @@ class SentinelServer(Server):
 
     async def _tick_loop(self) -> None:
         """Tick the core whenever work is due."""
-        core, accounts = self.sentinel.core, self.machine.accounts
+        core = self.sentinel.core
+        accounts = self.machine.accounts
         self.log.notice(f"Sentinel ID is {core.state.my_id}")
         self.execute_outputs(core.start(now_ms()))
         while True:
@@ -152,9 +153,8 @@ class SentinelServer(Server):
             if (connection := self.instance_connections.pop(number, None)) is not None:
                 connection.cancel_scope.cancel()
         for request in outputs.connections_to_open:
-            connection = self.instance_connections[request.connection] = InstanceConnection(
-                request, self.step
-            )
+            connection = InstanceConnection(request, self.step)
+            self.instance_connections[request.connection] = connection
             contexts = self.tls.maybe_replication_contexts()
             self._nursery.start_soon(connection.run, contexts, self.config.bind_source_addr or None)
         withheld: list[messages.SendCommand] = []
@@ -200,7 +200,8 @@ class SentinelServer(Server):
                 )
             self._unsaved_config_lines = lines
             return False
-        self._unsaved_config_lines, self._saved_acl_user_lines = None, users
+        self._unsaved_config_lines = None
+        self._saved_acl_user_lines = users
         return True
 
     def _log_and_publish(self, event: messages.Event) -> None:

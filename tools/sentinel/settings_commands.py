@@ -52,7 +52,8 @@ ApplyOption = Callable[[SentinelTurn], None]
 @since("2.8.4")
 def set_(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Changes the monitoring options of a primary."""
-    primary, option_args = primary_from_args(args, sentinel), [*map(decode_lossless, args[3:])]
+    primary = primary_from_args(args, sentinel)
+    option_args = [*map(decode_lossless, args[3:])]
     changes: list[tuple[ApplyOption, str]] = []
     while option_args:
         option = option_args.pop(0)
@@ -90,7 +91,8 @@ def _prepare_option_change(
     primary: Primary, option: str, values: list[str], *, denies_scripts: bool
 ) -> ApplyOption:
     """Validate an option and return the callback that applies it, or raise CommandError."""
-    name, value = option.lower(), values[0]
+    name = option.lower()
+    value = values[0]
     if name in _NUMERIC_OPTIONS:
         attribute, lowest = _NUMERIC_OPTIONS[name]
         found = parse_number(value, _MAX_OPTION_VALUE)
@@ -158,7 +160,8 @@ _CONFIG_OPTION_VALIDATORS: Final[dict[str, Callable[[str], bool]]] = {
 @since("6.2.0")
 def configure(session: Session, args: list[bytes], sentinel: Sentinel) -> bytes:
     """Returns or changes the options of this sentinel."""
-    action, option_args = args[2].lower(), [*map(decode_lossless, args[3:])]
+    action = args[2].lower()
+    option_args = [*map(decode_lossless, args[3:])]
     if action == b"get":
         found = {
             name: None

@@ -28,7 +28,8 @@ def encode_instance(state: SentinelState, instance: Instance, now: int, encoder:
 def _instance_fields(
     state: SentinelState, instance: Instance, now: int
 ) -> Iterator[tuple[str, object]]:
-    address, link = state.announced_address(instance.address), instance.link
+    address = state.announced_address(instance.address)
+    link = instance.link
     if isinstance(instance, Primary):
         name = instance.name
     else:

@@ -94,7 +94,9 @@ class _ForwardedStream(io.TextIOBase):
     """Stands in for the original process's standard output or error."""
 
     def __init__(self, reporter: _StartupPipe, name: str, *, is_terminal: bool) -> None:
-        self._startup_pipe, self._name, self._is_terminal = reporter, name, is_terminal
+        self._startup_pipe = reporter
+        self._name = name
+        self._is_terminal = is_terminal
 
     def isatty(self) -> bool:
         return self._is_terminal and not self._startup_pipe.is_startup_over

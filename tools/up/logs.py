@@ -48,7 +48,8 @@ class LogReader:
     """Reads the logs of a cluster incrementally."""
 
     def __init__(self, state: RunningCluster, node: int | None) -> None:
-        self._running_cluster, self._node_number = state, node
+        self._running_cluster = state
+        self._node_number = node
         self._read_offset_by_path: dict[Path, int] = {}
         if node is not None and node not in (numbers := self._node_directories()):
             raise StateFileError(f"there is no node {node}: the nodes are 1 to {len(numbers)}")
@@ -85,7 +86,8 @@ class LogReader:
             return []
         data = data[: data.rfind(b"\n") + 1]
         self._read_offset_by_path[path] = self._read_offset_by_path.get(path, 0) + len(data)
-        timestamp, lines = datetime.min, []
+        timestamp = datetime.min
+        lines = []
         for line in data.decode(errors="replace").splitlines():
             # Lines without a timestamp, such as tracebacks, inherit that of the previous line.
             with contextlib.suppress(ValueError):

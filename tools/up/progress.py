@@ -7,7 +7,9 @@ from typing import Final, Self
 from ..admin.screen import supports_color
 from ..local.views import NodeView
 
-_ANSI_DIM, _ANSI_YELLOW, _ANSI_GREEN = "2", "33", "32"
+_ANSI_DIM = "2"
+_ANSI_YELLOW = "33"
+_ANSI_GREEN = "32"
 _SYMBOL_BY_COLOR: Final = {_ANSI_DIM: "·", _ANSI_YELLOW: "◐", _ANSI_GREEN: "●"}
 
 

@@ -96,7 +96,8 @@ def query_cluster_status(state: RunningCluster) -> ClusterStatus:
     removed = removed_ports({port: each.view for port, each in replies.items()})
     if any(each.info.get("cluster_plan_state", "off") != "off" for each in replies.values()):
         removed = set()  # The nodes of a self-managing cluster join it by themselves.
-    nodes, seen = [], []
+    nodes = []
+    seen = []
     for port, (view, info) in replies.items():
         if port in removed:
             nodes.append(NodeStatus(port, "", "removed", ""))

@@ -35,7 +35,8 @@ cdef struct Decimal:
 cdef bint copy_decimal(Slice *arg, char *text) noexcept:
     """Copy a simple decimal, such as -1.5, as a C string. Return False for other input."""
     cdef size_t index
-    cdef int points = 0, digit_count = 0
+    cdef int points = 0
+    cdef int digit_count = 0
     if arg.size >= DECIMAL_LENGTH_MAX:
         return False
     for index in range(arg.size):
@@ -54,7 +55,8 @@ cdef bint read_decimal(Slice *arg, double *number) noexcept:
     """Parse a simple decimal. Return False unless it is short enough to be converted exactly."""
     cdef int64_t significand = 0
     cdef double power = 1
-    cdef bint is_negative = arg.size > 0 and arg.at[0] == c"-", has_point = False
+    cdef bint is_negative = arg.size > 0 and arg.at[0] == c"-"
+    cdef bint has_point = False
     cdef size_t index
     cdef int count = 0
     if arg.size > 17:
@@ -125,9 +127,14 @@ cdef Decimal shortest_decimal(double value) noexcept:
     is chosen.
     """
     cdef Decimal decimal
-    cdef int exponent = 0, shift
-    cdef uint128_t mantissa = <uint128_t>(frexp(value, &exponent) * 9007199254740992.0), scaled
-    cdef uint128_t power = 1, unit, rest, number
+    cdef int exponent = 0
+    cdef int shift
+    cdef uint128_t mantissa = <uint128_t>(frexp(value, &exponent) * 9007199254740992.0)
+    cdef uint128_t scaled
+    cdef uint128_t power = 1
+    cdef uint128_t unit
+    cdef uint128_t rest
+    cdef uint128_t number
     shift = 53 - exponent
     unit = <uint128_t>1 << shift
     decimal.exponent = 0
@@ -135,13 +142,15 @@ cdef Decimal shortest_decimal(double value) noexcept:
         power = power * 10
         decimal.exponent -= 1
     scaled = mantissa * power
-    number, rest = (scaled + unit // 2) >> shift, scaled & (unit - 1)
+    number = (scaled + unit // 2) >> shift
+    rest = scaled & (unit - 1)
     if rest > unit // 2:
         rest = unit - rest
     if rest * 2 > power or (rest * 2 == power and mantissa & 1):
         decimal.exponent -= 1
         scaled = scaled * 10
-        number, rest = scaled >> shift, scaled & (unit - 1)
+        number = scaled >> shift
+        rest = scaled & (unit - 1)
         if rest * 2 > unit or (rest * 2 == unit and number & 1):
             number = number + 1
     decimal.number = <int64_t>number
@@ -154,8 +163,10 @@ cdef Decimal shortest_decimal(double value) noexcept:
 cdef Decimal parse_decimal(const char *text) noexcept:
     """Parse the `repr` of a positive float."""
     cdef Decimal decimal
-    cdef int exponent = 0, after = 0
-    decimal.number = decimal.exponent = 0
+    cdef int exponent = 0
+    cdef int after = 0
+    decimal.number = 0
+    decimal.exponent = 0
     while text[0] and text[0] != c"e":
         if text[0] == c".":
             after = 1
@@ -180,8 +191,10 @@ cdef Decimal parse_decimal(const char *text) noexcept:
 cdef int format_decimal(char *text, Decimal decimal) noexcept:
     """Format a decimal in fixed or scientific notation, as Redis would. Return its length."""
     cdef char digit_buffer[24]
-    cdef int size = format_digits(digit_buffer + 24, decimal.number), exponent = decimal.exponent
-    cdef int scientific = exponent + size - 1, point = size + exponent
+    cdef int size = format_digits(digit_buffer + 24, decimal.number)
+    cdef int exponent = decimal.exponent
+    cdef int scientific = exponent + size - 1
+    cdef int point = size + exponent
     cdef const char *at = digit_buffer + 24 - size
     if exponent >= 0 and scientific < size + 7:
         memcpy(text, at, size)
@@ -197,7 +210,8 @@ cdef int format_decimal(char *text, Decimal decimal) noexcept:
         text[point] = c"."
         memcpy(text + point + 1, at + point, size - point)
         return size + 1
-    text[0], text[1] = at[0], c"."
+    text[0] = at[0]
+    text[1] = c"."
     if size > 1:
         memcpy(text + 2, at + 1, size - 1)
         size += 1
@@ -217,7 +231,8 @@ cdef int write_double(char *text, double number) except -1:
     cdef char *written
     cdef double positive = fabs(number)
     cdef Decimal decimal
-    cdef int size, sign = copysign(1, number) < 0
+    cdef int size
+    cdef int sign = copysign(1, number) < 0
     text[0] = c"-"
     text += sign
     if floor(positive) == positive and positive <= 4611686018427387904.0:
@@ -254,7 +269,8 @@ cdef int trimmed_size(char *text, int size) noexcept:
     if text[size - 1] == c".":
         size -= 1
     if size == 2 and text[0] == c"-" and text[1] == c"0":
-        text[0], size = c"0", 1
+        text[0] = c"0"
+        size = 1
     return size
 
 

@@ -5,7 +5,8 @@ cdef bint parse_int(const char *at, size_t size, int64_t *number) noexcept:
     """Parse an integer as Redis defines it: no spaces, plus signs or leading zeros, 64 bits."""
     cdef bint is_negative = size > 0 and at[0] == c"-"
     cdef size_t index = is_negative
-    cdef uint64_t value = 0, limit = (<uint64_t>1 << 63) - (not is_negative)
+    cdef uint64_t value = 0
+    cdef uint64_t limit = (<uint64_t>1 << 63) - (not is_negative)
     if size == index or size > 20 or (at[index] == c"0" and size > 1):
         return False
     while index < size:

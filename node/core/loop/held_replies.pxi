@@ -41,7 +41,8 @@ cdef class WritingPass:
 
     cdef list as_pairs(self):
         """Return all replies as (client, reply) pairs."""
-        cdef size_t start = 0, end
+        cdef size_t start = 0
+        cdef size_t end
         cdef list replies = []
         cdef Py_ssize_t index
         for index in range(len(self.clients)):
@@ -73,9 +74,12 @@ cdef class HeldReplies:
     cdef int64_t keys[1 << KEY_TABLE_BITS]
 
     def __init__(self, guard):
-        self.guard, self.passes = guard, []
+        self.guard = guard
+        self.passes = []
         # Treat all existing data as written by the first pass, whose number is 2.
-        self.newest, self.last_released_pass, self.all_keys_pass = 1, 1, 2
+        self.newest = 1
+        self.last_released_pass = 1
+        self.all_keys_pass = 2
 
     @property
     def count(self):
@@ -98,11 +102,15 @@ cdef class HeldReplies:
             self, Requests loop, SessionBase client, CommandEntry *found, int count) except -1:
         """Record which keys a command is about to write, and which pass its reply depends on."""
         cdef CommandBase command = <CommandBase>found.command
-        cdef int last = 0, step = 0, index = loop._find_keys(command, count, &last, &step)
-        cdef int64_t current = self.newest + 1, shown
+        cdef int last = 0
+        cdef int step = 0
+        cdef int index = loop._find_keys(command, count, &last, &step)
+        cdef int64_t current = self.newest + 1
+        cdef int64_t shown
         if loop.effects.has_untracked_writes:
             # A write bypassed this method, so assume that any key may have changed.
-            loop.effects.has_untracked_writes, self.all_keys_pass = False, current
+            loop.effects.has_untracked_writes = False
+            self.all_keys_pass = current
         # The writes that a replica replays don't pass through this method either.
         if index <= 0 or (found.run == NULL and command.first_key < 0) or client.db.is_replica:
             if command.is_write:
@@ -118,11 +126,13 @@ cdef class HeldReplies:
 
     cdef inline int64_t *entry_for(self, Slice *key) noexcept:
         """Return the key's table entry. A weak hash is fine: collisions gain a client nothing."""
-        cdef uint64_t hash = 0, word64 = 0
+        cdef uint64_t hash = 0
+        cdef uint64_t word64 = 0
         cdef size_t offset = 0
         while offset + 8 < key.size:
             memcpy(&word64, key.at + offset, 8)
-            hash, offset = rotate_left((hash ^ word64) * HASH_MULTIPLIER, 29), offset + 8
+            hash = rotate_left((hash ^ word64) * HASH_MULTIPLIER, 29)
+            offset = offset + 8
         if key.size >= 8:
             memcpy(&word64, key.at + key.size - 8, 8)
         else:
@@ -152,7 +162,8 @@ cdef class HeldReplies:
                 self.last_released_pass = self.newest
             else:
                 waiting = WritingPass.__new__(WritingPass)
-                waiting.end, waiting.clients = end, []
+                waiting.end = end
+                waiting.clients = []
                 self.lone_pass_end_ns = 0 if self.passes else now_ns()
                 self.passes.append(waiting)
         else:
@@ -196,7 +207,8 @@ cdef class HeldReplies:
         """Mark the replication stream as safe up to the offset `safe`."""
         self.safe = max(self.safe, safe)
         if self.lone_pass_end_ns and self.safe >= self.last_pass_end_offset:
-            self.lone_pass_end_ns, self.lone_pass_wait_ns = 0, now_ns() - self.lone_pass_end_ns
+            self.lone_pass_wait_ns = now_ns() - self.lone_pass_end_ns
+            self.lone_pass_end_ns = 0
 
     cdef int send(self, Loop loop, list unsent) except -1:
         """Send the released replies, stopping at the first pass that needs Python."""

@@ -39,9 +39,11 @@ class HeldReplies:
         #: waiting for it.
         self._unreleased_passes: deque[tuple[int, list[tuple[Any, bytes]]]] = deque()
         #: The numbers of the last pass with writes, and of the last released pass.
-        self._last_pass_with_writes = self._last_released_pass = 0
+        self._last_pass_with_writes = 0
+        self._last_released_pass = 0
         #: The replication offset after the last pass, and the offset up to which writes are safe.
-        self.last_pass_end_offset = self._safe_offset = 0
+        self.last_pass_end_offset = 0
+        self._safe_offset = 0
 
     @property
     def count(self) -> int:
@@ -65,7 +67,8 @@ class HeldReplies:
         """Hold a reply, or return False if it can be sent immediately."""
         number = client.last_held_reply_awaited_pass
         if client.reply_depends_on_pass:
-            client.reply_depends_on_pass, number = 0, self._last_pass_with_writes
+            client.reply_depends_on_pass = 0
+            number = self._last_pass_with_writes
         if number <= self._last_released_pass:
             return False
         client.last_held_reply_awaited_pass = number

@@ -7,7 +7,8 @@ cdef enum:
 
 cdef bint try_fast_key_read(Loop loop, SessionBase client, const char *data, size_t size) except -1:
     """Answer a non-RESP request if it is a simple key read. Return whether it was."""
-    cdef bytes before = client.non_resp_read_fast_path[0], after = client.non_resp_read_fast_path[1]
+    cdef bytes before = client.non_resp_read_fast_path[0]
+    cdef bytes after = client.non_resp_read_fast_path[1]
     cdef const char *key = data + PyBytes_GET_SIZE(before)
     cdef ssize_t key_bytes = size - PyBytes_GET_SIZE(before) - PyBytes_GET_SIZE(after)
     cdef size_t start = loop.replies.size
@@ -26,7 +27,8 @@ cdef bint try_fast_key_read(Loop loop, SessionBase client, const char *data, siz
                 or key[index] == c"_"):
             return False
     memset(&request, 0, sizeof(request))
-    request.at, request.capacity = text, sizeof(text)
+    request.capacity = sizeof(text)
+    request.at = text
     add(&request, b"*2\r\n$3\r\nGET\r\n", 13)
     add_bulk(&request, key, key_bytes)
     found = loop._find(loop._parse(&at, text + request.size))

@@ -140,7 +140,9 @@ cdef class IoThreads:
         cdef Worker *worker
         cdef int index
         self.enough = enough
-        self.clients_with_replies, self.senders, self.clients = [], [], []
+        self.clients_with_replies = []
+        self.senders = []
+        self.clients = []
         self.turn = <Turn *>calloc(1, sizeof(Turn))
         self.workers = <Worker *>calloc(count, sizeof(Worker))
         self.inputs = <char *>malloc(2 * INPUT_BYTES)
@@ -150,7 +152,8 @@ cdef class IoThreads:
         pthread_cond_init(&self.turn.turn_finished, NULL)
         for index in range(count):
             worker = &self.workers[index]
-            worker.turn, worker.number = self.turn, index
+            worker.turn = self.turn
+            worker.number = index
             pthread_cond_init(&worker.turn_started, NULL)
             if pthread_create(&worker.thread, NULL, run_worker, worker):
                 break
@@ -192,7 +195,8 @@ cdef class IoThreads:
         cdef int index
         self.wait()
         for index in range(self.count):
-            self.workers[index].reads = self.workers[index].writes = 0
+            self.workers[index].reads = 0
+            self.workers[index].writes = 0
         return 0
 
     # --- assigning work to the threads ------------------------------------------------------------
@@ -202,7 +206,9 @@ cdef class IoThreads:
         cdef Transfer *each
         cdef SessionBase client
         cdef Buffer empty_buffer = self.replies
-        cdef int index, turn, count = <int>len(loop.clients_with_replies)
+        cdef int index
+        cdef int turn
+        cdef int count = <int>len(loop.clients_with_replies)
         cdef size_t start
         self.turn.sent_count = 0
         if loop.held_replies is not None:
@@ -220,13 +226,18 @@ cdef class IoThreads:
                     client, loop.replies.at + start, loop.ends[index] - start, loop.unsent)
                 continue
             each = &self.turn.sent[self.turn.sent_count]
-            each.descriptor, each.done = client.descriptor, 0
-            each.at, each.size = loop.replies.at + start, loop.ends[index] - start
+            each.descriptor = client.descriptor
+            each.done = 0
+            each.at = loop.replies.at + start
+            each.size = loop.ends[index] - start
             self.clients_with_replies.append(client)
             self.turn.sent_count += 1
         empty_buffer.size = 0
-        self.replies, loop.replies = loop.replies, empty_buffer
-        loop.clients_with_replies, loop.first, loop.sent = [], 0, 0
+        self.replies = loop.replies
+        loop.replies = empty_buffer
+        loop.clients_with_replies = []
+        loop.first = 0
+        loop.sent = 0
         return 0
 
     cdef int take_events(self, Loop loop, list clients, int count) except -1:
@@ -244,7 +255,8 @@ cdef class IoThreads:
                     (loop.events[index].data.fd, loop.events[index].events))
                 continue
             each = &self.turn.received[self.turn.received_count]
-            each.descriptor, each.done = client.descriptor, -1
+            each.descriptor = client.descriptor
+            each.done = -1
             each.at = self.inputs + self.uses_second_buffer * INPUT_BYTES + index * capacity
             each.size = capacity
             self.senders.append(client)
@@ -253,7 +265,8 @@ cdef class IoThreads:
 
     cdef int begin(self) noexcept:
         """Start a turn."""
-        cdef int index, count = self.turn.sent_count + self.turn.received_count
+        cdef int index
+        cdef int count = self.turn.sent_count + self.turn.received_count
         cdef int active_threads = max(1, min(self.count, count // SOCKETS_PER_THREAD_MIN))
         self.is_turn_started = True
         if not count:
@@ -304,7 +317,8 @@ cdef class IoThreads:
         self.clients_with_replies.clear()
         if self.replies.capacity > RETAINED_BUFFER_BYTES:
             release(&self.replies)
-        self.arrived_count = self.processed_count = 0
+        self.arrived_count = 0
+        self.processed_count = 0
         self.clients.clear()
         for index in range(self.turn.received_count):
             each = &self.turn.received[index]
@@ -351,12 +365,14 @@ cdef class IoThreads:
     cdef int _hand_over_remaining(self, Loop loop, SessionBase busy) except -1:
         cdef Transfer *each
         cdef SessionBase client
-        cdef int index, kept = self.processed_count
+        cdef int index
+        cdef int kept = self.processed_count
         for index in range(self.processed_count, self.arrived_count):
             each = &self.arrived[index]
             client = <SessionBase>PyList_GetItem(self.clients, index)
             if client is busy:
-                self.arrived[kept], self.clients[kept] = each[0], client
+                self.arrived[kept] = each[0]
+                self.clients[kept] = client
                 kept += 1
             else:
                 self._hand_over(loop, client, each)
@@ -386,7 +402,8 @@ cdef int serve_in_turns(
     On return, the threads are idle and the replies of the last turn haven't been sent yet.
     """
     cdef IoThreads threads = loop.threads
-    cdef bint is_over = False, may_send = False
+    cdef bint is_over = False
+    cdef bint may_send = False
     while not is_over or threads.processed_count < threads.arrived_count:
         if may_send:
             threads.take_replies(loop)
@@ -396,7 +413,8 @@ cdef int serve_in_turns(
             threads.run(loop)
         finally:
             threads.finish(loop)
-        count, may_send = 0, not is_over and loop._prepare_send(plane, clients)
+        count = 0
+        may_send = not is_over and loop._prepare_send(plane, clients)
         if is_over or loop._needs_python(plane) or now_ns() >= deadline_ns:
             is_over = True
         else:
@@ -406,5 +424,6 @@ cdef int serve_in_turns(
             if loop._was_suspended() or not loop._should_use_threads(
                     count + <int>len(loop.clients_with_replies)):
                 # Dropping these events is safe, because the poller reports them again.
-                is_over, count = True, 0
+                is_over = True
+                count = 0
     return 0

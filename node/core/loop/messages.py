@@ -47,7 +47,8 @@ def add_subscription(shared: Subscriptions, session: SessionBase, table: Any, na
     state = session.subscriber_state
     table.get_subscribed_names(state)[name] = None
     table.subscribers_by_name.setdefault(name, {})[session] = None
-    session.features[type(state)], session.is_subscribed = state, True
+    session.features[type(state)] = state
+    session.is_subscribed = True
     if session.kind is shared.normal_kind:
         session.kind = shared.subscriber_kind
 

@@ -38,12 +38,17 @@ class TlsCodec:
         self, tls: Any, incoming: Any, outgoing: Any, incomplete_record_error: type[Exception]
     ) -> None:
         """Wrap an `SSLObject` and its two `MemoryBIO`s. The error class is `SSLWantReadError`."""
-        self.unsent_ciphertext, self.already_encrypted_bytes, self.is_at_eof = b"", 0, False
-        self._incoming, self._outgoing = incoming, outgoing
+        self.unsent_ciphertext = b""
+        self.already_encrypted_bytes = 0
+        self.is_at_eof = False
+        self._incoming = incoming
+        self._outgoing = outgoing
         self._is_between_records = False
         self._incomplete_record_error = incomplete_record_error
-        self._write_ciphertext, self._read_plaintext = incoming.write, tls.read
-        self._write_plaintext, self._read_ciphertext = tls.write, outgoing.read
+        self._write_ciphertext = incoming.write
+        self._read_plaintext = tls.read
+        self._write_plaintext = tls.write
+        self._read_ciphertext = outgoing.read
 
     def decrypt(self, ciphertext: bytes) -> bytes:
         """Add input, and return the plaintext of all complete records, which may be empty.
@@ -73,14 +78,17 @@ class TlsCodec:
                 if is_one_record and plaintext:
                     return plaintext
                 chunks.append(plaintext)
-                self.is_at_eof, has_input = not plaintext, bool(self._incoming.pending)
+                self.is_at_eof = not plaintext
+                has_input = bool(self._incoming.pending)
             self._is_between_records = True
         except OSError as failure:
             self._is_between_records = False
             if not isinstance(failure, self._incomplete_record_error):
-                self.is_at_eof, chunks = True, []
+                self.is_at_eof = True
+                chunks = []
         if self._outgoing.pending > _TLS_PROTOCOL_OUTPUT_MAX_BYTES:
-            self.is_at_eof, chunks = True, []
+            self.is_at_eof = True
+            chunks = []
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def receive(self, read: Callable[[int], bytes], size_bytes: int) -> bytes:

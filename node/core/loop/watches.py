@@ -43,7 +43,8 @@ class WatchTable:
         if session.watch_state is None:
             session.watch_state = self.state_class()
         if not session.is_watching:
-            session.features[self.state_class], session.is_watching = session.watch_state, True
+            session.features[self.state_class] = session.watch_state
+            session.is_watching = True
         return session.watch_state  # type: ignore[no-any-return]
 
     def add_watch(self, session: SessionBase, key: bytes) -> None:
@@ -80,8 +81,11 @@ class WatchTable:
                 del self.watchers[db_key]
             if count := self.effects.watch_counts_by_key.pop(db_key[1]) - 1:
                 self.effects.watch_counts_by_key[db_key[1]] = count
-        own.existed_by_watched_key, own.remote_keys, own.is_dirty = {}, [], False
-        session.is_watching = session.watches_remote_keys = False
+        own.existed_by_watched_key = {}
+        own.remote_keys = []
+        own.is_dirty = False
+        session.is_watching = False
+        session.watches_remote_keys = False
         session.features.pop(self.state_class, None)
 
     def start_consuming_effects(self) -> None:

@@ -71,16 +71,22 @@ class AdaptivePolicy:
     def __init__(self) -> None:
         age: int
         group: int = 0
-        self.ticks_per_byte = self.clock_ticks = self._last_rank_update_tick = 0.0
-        self.key_size_cap_bytes, self._last_eviction_tick = _MAX_RANK, -_HIT_COUNTING_WINDOW_TICKS
+        self.ticks_per_byte = 0.0
+        self.clock_ticks = 0.0
+        self._last_rank_update_tick = 0.0
+        self.key_size_cap_bytes = _MAX_RANK
+        self._last_eviction_tick = -_HIT_COUNTING_WINDOW_TICKS
         self.has_evicted = False
-        self.current_tick_stamp = self.rank_version = self.ghost_table_bytes = (
-            self._ghost_bucket_count
-        ) = self._evictions_since_ranking = 0
+        self.current_tick_stamp = 0
+        self.rank_version = 0
+        self.ghost_table_bytes = 0
+        self._ghost_bucket_count = 0
+        self._evictions_since_ranking = 0
         self._hits_by_cell = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
         self._exposure_by_cell = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
         self._expected_hit_rates = NumberArray(8 * _USE_COUNT_LEVELS * _AGE_GROUP_COUNT)
-        self._group_by_age, self._ghosts = NumberArray(4 * _AGE_TABLE_SIZE), NumberArray(0)
+        self._group_by_age = NumberArray(4 * _AGE_TABLE_SIZE)
+        self._ghosts = NumberArray(0)
         for age in range(_AGE_TABLE_SIZE):
             group += age >= _lowest_age_of_group(group + 1)
             self._group_by_age.uint32s[age] = group
@@ -133,7 +139,8 @@ class AdaptivePolicy:
         index: int = self._find_ghost(identity)
         count: int = 0
         if index >= 0:
-            count, self._ghosts.uint32s[index] = self._ghosts.uint32s[index] & 15, 0
+            count = self._ghosts.uint32s[index] & 15
+            self._ghosts.uint32s[index] = 0
         self._advance_clock_by_bytes(size_bytes)
         return self.current_tick_stamp | count
 
@@ -150,7 +157,8 @@ class AdaptivePolicy:
         rows: int = size_bytes // (4 * _GHOSTS_PER_BUCKET)
         if rows > 2 * self._ghost_bucket_count or 2 * rows < self._ghost_bucket_count:
             self._ghosts = NumberArray(rows * 4 * _GHOSTS_PER_BUCKET)
-            self._ghost_bucket_count, self.ghost_table_bytes = rows, rows * 4 * _GHOSTS_PER_BUCKET
+            self._ghost_bucket_count = rows
+            self.ghost_table_bytes = rows * 4 * _GHOSTS_PER_BUCKET
 
     def _ghost_bucket_of(self, identity: int) -> int:
         return ((identity >> 32) * self._ghost_bucket_count >> 31) * _GHOSTS_PER_BUCKET
@@ -200,14 +208,13 @@ class AdaptivePolicy:
             else:
                 worth = self._record_sampled_key(ghost, age, weight)
             if worth < lowest:
-                lowest, worst = worth, index
+                lowest = worth
+                worst = index
         if self._ghost_bucket_count:
             self._ghosts.uint32s[worst] = _pack_ghost_entry((identity & 0xFFFFFF) % 4095 + 1, stamp)
         if evicted_bytes:
-            self._last_eviction_tick, self._evictions_since_ranking = (
-                self.clock_ticks,
-                self._evictions_since_ranking + 1,
-            )
+            self._last_eviction_tick = self.clock_ticks
+            self._evictions_since_ranking = self._evictions_since_ranking + 1
             self.has_evicted = True
             self._advance_clock_by_bytes(evicted_bytes)
             is_due = self.clock_ticks - self._last_rank_update_tick >= _HIT_COUNTING_WINDOW_TICKS
@@ -255,7 +262,8 @@ class AdaptivePolicy:
         hits: float
         exposure: float
         for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
-            hits = exposure = 0
+            hits = 0
+            exposure = 0
             for cell in range(group, _USE_COUNT_LEVELS * _AGE_GROUP_COUNT, _AGE_GROUP_COUNT):
                 hits += self._hits_by_cell.floats[cell]
                 exposure += self._exposure_by_cell.floats[cell]
@@ -270,11 +278,9 @@ class AdaptivePolicy:
         for cell in range(_USE_COUNT_LEVELS * _AGE_GROUP_COUNT):
             self._hits_by_cell.floats[cell] *= 0.99
             self._exposure_by_cell.floats[cell] *= 0.99
-        self._last_rank_update_tick, self._evictions_since_ranking, self.rank_version = (
-            self.clock_ticks,
-            0,
-            self.rank_version + 1,
-        )
+        self._last_rank_update_tick = self.clock_ticks
+        self._evictions_since_ranking = 0
+        self.rank_version = self.rank_version + 1
 
     def _compute_hit_rates(self, row: int, average_rates: NumberArray) -> None:
         """Compute the expected hit rate for each age group of one use count.
@@ -305,7 +311,9 @@ class AdaptivePolicy:
             left /= 1 + rates.floats[group] * width
             stays.floats[group] = left * width
         for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
-            gained = stayed = best = 0
+            gained = 0
+            stayed = 0
+            best = 0
             for until in range(group, _AGE_GROUP_COUNT):
                 gained += stays.floats[until] * rates.floats[until]
                 stayed += stays.floats[until]

@@ -109,7 +109,8 @@ cdef class DictionaryUsage:
             if not DIRECT_CODERS:
                 zstd.freeCCtx(COMPRESSION_CONTEXT)
                 zstd.freeDCtx(DECOMPRESSION_CONTEXT)
-                COMPRESSION_CONTEXT = DECOMPRESSION_CONTEXT = NULL
+                COMPRESSION_CONTEXT = NULL
+                DECOMPRESSION_CONTEXT = NULL
 
     cdef bytes compress(self, Slice value, size_t max_size):
         """Return the stored form of a value, or None unless its block has at most `max_size` bytes.
@@ -126,18 +127,23 @@ cdef class DictionaryUsage:
         # An error, which can only be a lack of memory, is a huge number.
         if size > FRAME_BYTES:
             return None
-        is_one_segment, size_flag, id_flag = FRAME[4] >> 5 & 1, FRAME[4] >> 6 & 3, FRAME[4] & 3
+        is_one_segment = FRAME[4] >> 5 & 1
+        size_flag = FRAME[4] >> 6 & 3
+        id_flag = FRAME[4] & 3
         start = (6 - is_one_segment + (1 << id_flag >> 1)
                  + (1 << size_flag if size_flag else is_one_segment))
         if FRAME[start] & 7 != LAST_COMPRESSED_BLOCK or size - start - 3 > max_size:
             return None
-        found.at, found.size = &FRAME[start + 3], size - start - 3
+        found.at = &FRAME[start + 3]
+        found.size = size - start - 3
         return self.stored_form(found, value.size)
 
     cdef bytes stored_form(self, Slice block, size_t size):
         cdef bytes form = PyBytes_FromStringAndSize(NULL, COMPRESSED_HEADER + block.size)
         cdef char *at = PyBytes_AS_STRING(form)
-        at[0], at[1], at[2] = <char>self.number, <char>size, <char>(size >> 8)
+        at[0] = <char>self.number
+        at[1] = <char>size
+        at[2] = <char>(size >> 8)
         memcpy(at + COMPRESSED_HEADER, block.at, block.size)
         return form
 
@@ -148,8 +154,11 @@ cdef class DictionaryUsage:
             return self.dictionary.decompress(PyBytes_FromStringAndSize(block.at, block.size), size)
         value = PyBytes_FromStringAndSize(NULL, size)
         memcpy(FRAME, <const char *>b"\x28\xb5\x2f\xfd\xa0\0\0\0\0", 9)
-        FRAME[5], FRAME[6] = <char>size, <char>(size >> 8)
-        FRAME[9], FRAME[10], FRAME[11] = <char>header, <char>(header >> 8), <char>(header >> 16)
+        FRAME[5] = <char>size
+        FRAME[6] = <char>(size >> 8)
+        FRAME[9] = <char>header
+        FRAME[10] = <char>(header >> 8)
+        FRAME[11] = <char>(header >> 16)
         memcpy(FRAME + FRAME_HEADERS, block.at, block.size)
         if zstd.decompress_usingDDict(DECOMPRESSION_CONTEXT, PyBytes_AS_STRING(value), size, FRAME,
                                       FRAME_HEADERS + block.size, self.decompression_dict) != size:
@@ -183,11 +192,14 @@ cdef class Codec:
                     return False
             coder.number = number
             CODERS[number] = <PyObject *>coder
-        self.current_dictionary, self.wasted_bytes = coder, 0
+        self.current_dictionary = coder
+        self.wasted_bytes = 0
         return True
 
     def usage_stats(self):
-        cdef int64_t count = 0, value_count = 0, saved_bytes = 0
+        cdef int64_t count = 0
+        cdef int64_t value_count = 0
+        cdef int64_t saved_bytes = 0
         cdef int number
         for number in range(CODERS_MAX):
             if CODERS[number] != NULL and (<DictionaryUsage>CODERS[number]).codec is self:
@@ -206,7 +218,8 @@ cdef class Codec:
         return self.skipped_count % RETRY_ODDS != 0
 
     cdef bytes compress(self, Slice value):
-        cdef int64_t size = value.size, started
+        cdef int64_t size = value.size
+        cdef int64_t started
         cdef bytes form
         started = now_ns()
         form = self.current_dictionary.compress(value, max(0, size - size // 8 - COMPRESSED_HEADER))

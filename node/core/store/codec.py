@@ -28,8 +28,10 @@ class DictionaryUsage:
     """A dictionary and the statistics of the values that use it."""
 
     def __init__(self, codec: "Codec", content: bytes) -> None:
-        self.codec, self.dictionary = codec, Dictionary(content)
-        self.value_count = self.saved_bytes = 0
+        self.codec = codec
+        self.dictionary = Dictionary(content)
+        self.value_count = 0
+        self.saved_bytes = 0
 
 
 class Compressed:
@@ -38,7 +40,9 @@ class Compressed:
     __slots__ = ("block", "dictionary_usage", "uncompressed_size", "value_type")
 
     def __init__(self, coder: DictionaryUsage, block: bytes, size: int, kind: type[Any]) -> None:
-        self.dictionary_usage, self.block, self.uncompressed_size = coder, block, size
+        self.dictionary_usage = coder
+        self.block = block
+        self.uncompressed_size = size
         #: The class of the value.
         self.value_type = kind
         coder.value_count += 1
@@ -83,10 +87,15 @@ class Codec:
         #: Above this, the loop doesn't evict keys by itself, because compressing may be enough.
         self.uncompressed_written_max_bytes = 1 << 62
         #: The size of all candidates for compression that were written, before and after it.
-        self.candidate_input_bytes = self.candidate_output_bytes = 0
-        self.compressions = self.decompressions = self.hot_decompressions = 0
-        self.compressing_ns = self.decompressing_ns = 0
-        self._failed_attempt_bytes = self._skipped_write_count = 0
+        self.candidate_input_bytes = 0
+        self.candidate_output_bytes = 0
+        self.compressions = 0
+        self.decompressions = 0
+        self.hot_decompressions = 0
+        self.compressing_ns = 0
+        self.decompressing_ns = 0
+        self._failed_attempt_bytes = 0
+        self._skipped_write_count = 0
 
     def set_dictionary(self, content: bytes | None) -> bool:
         """Use another dictionary, or none, for new values. Return False if there are too many."""

@@ -93,7 +93,8 @@ cdef bint reencode_entry(Store store, EntryRef *entry_ref, bytes form, uint32_t 
     This is neither a change nor an access, so the key keeps its statistics and its `SNAPSHOT_MARK`.
     """
     cdef Entry *old = entry_ref.entry
-    cdef size_t head = value_of(old) - <char *>old, size = PyBytes_GET_SIZE(form)
+    cdef size_t head = value_of(old) - <char *>old
+    cdef size_t size = PyBytes_GET_SIZE(form)
     cdef Entry *entry = <Entry *>allocate(head + size)
     if entry == NULL:
         return False

@@ -94,7 +94,8 @@ class CompressingStore(SnapshotStore):
             )
         if type(value) is not bytes or not self._is_candidate(codec, value):
             return value
-        size, form = len(value), None
+        size = len(value)
+        form = None
         if self._is_compression_needed(codec, old) and self._should_compress_now(
             codec, old, was_incompressible
         ):
@@ -182,7 +183,8 @@ class CompressingStore(SnapshotStore):
 
         The pure-Python core only packs values that it compresses.
         """
-        codec, slot = self.codec, key_slot(key)
+        codec = self.codec
+        slot = key_slot(key)
         if codec is None or type(self._values[slot].get(key, b"")) in INLINE_STORED_TYPES:
             return
         packed = pack_value(self._values[slot][key], self._serialize_extension_value)
@@ -200,7 +202,8 @@ class CompressingStore(SnapshotStore):
 
         Call `pack_value_inline` first.
         """
-        codec, slot = self.codec, key_slot(key)
+        codec = self.codec
+        slot = key_slot(key)
         form = self._values[slot].get(key)
         if (
             codec is None
@@ -276,7 +279,8 @@ class CompressingStore(SnapshotStore):
 
     def sample_values(self, attempts: int) -> list[bytes]:
         """Look at random keys, and return the values that are candidates for compression."""
-        ends, samples = list(accumulate(map(len, self._values))), []
+        ends = list(accumulate(map(len, self._values)))
+        samples = []
         for _ in range(attempts if ends[-1] else 0):
             position = self._random_below(ends[-1])
             slot = bisect_right(ends, position)

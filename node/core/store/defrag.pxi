@@ -82,11 +82,15 @@ cdef bint defrag_step(AccessStats store, DefragCursor *cursor) except -1:
     cursor.has_advanced = False
     while number < SLOT_COUNT:
         if number != cursor.slot:
-            cursor.slot, cursor.hash, cursor.done = number, 0, 0
+            cursor.slot = number
+            cursor.hash = 0
+            cursor.done = 0
         if not defrag_slot(store, &store.slots[number], cursor):
             return True
         number = store.next_non_empty_slot(number + 1)
-    cursor.slot = cursor.hash = cursor.done = 0
+    cursor.slot = 0
+    cursor.hash = 0
+    cursor.done = 0
     return False
 
 
@@ -119,7 +123,9 @@ cdef bint defrag_table(
         if not table_word or hash < first:
             continue
         if hash != cursor.hash:
-            cursor.hash, cursor.done, cursor.skipped = hash, 0, 0
+            cursor.hash = hash
+            cursor.done = 0
+            cursor.skipped = 0
             if cursor.work <= 0:
                 return False
         cursor.work -= 1

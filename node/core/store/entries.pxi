@@ -195,7 +195,8 @@ cdef uint32_t slot_of(const char *key, size_t size) noexcept:
     if start != NULL:
         end = <const char *>memchr(start + 1, b"}", key + size - start - 1)
         if end != NULL and end != start + 1:
-            at, size = <const unsigned char *>start + 1, end - start - 1
+            at = <const unsigned char *>start + 1
+            size = end - start - 1
     while size >= 8:
         code = (CRC[7][at[0] ^ (code >> 8)] ^ CRC[6][at[1] ^ (code & 255)] ^ CRC[5][at[2]]
                 ^ CRC[4][at[3]] ^ CRC[3][at[4]] ^ CRC[2][at[5]] ^ CRC[1][at[6]] ^ CRC[0][at[7]])
@@ -230,7 +231,8 @@ cdef object WORD_MASK = (1 << 64) - 1
 cdef uint64_t siphash64(const char *key, size_t size, const uint64_t *secret) noexcept:
     """Return the key's SipHash-1-3. The secret prevents hash flooding attacks."""
     cdef uint64_t v[4]
-    cdef uint64_t word64, last = <uint64_t>size << 56
+    cdef uint64_t word64
+    cdef uint64_t last = <uint64_t>size << 56
     v[0], v[1] = secret[0] ^ 0x736F6D6570736575u, secret[1] ^ 0x646F72616E646F6Du
     v[2], v[3] = secret[0] ^ 0x6C7967656E657261u, secret[1] ^ 0x7465646279746573u
     while size >= 8:

@@ -22,7 +22,8 @@ cdef class AccessStats(Table):
     cdef int64_t rank_version
 
     def __cinit__(self, *args, **options):
-        self.lfu_factor, self.lfu_decay_minutes = 10, 1
+        self.lfu_factor = 10
+        self.lfu_decay_minutes = 1
 
     # --- access statistics ------------------------------------------------------------------------
 
@@ -36,7 +37,9 @@ cdef class AccessStats(Table):
 
     cdef uint32_t counter_of(self, Entry *entry) noexcept:
         """Return the access counter after applying decay."""
-        cdef uint32_t stamp = entry.access >> 8, counter = stamp & LFU_MAX, decay = 0
+        cdef uint32_t stamp = entry.access >> 8
+        cdef uint32_t counter = stamp & LFU_MAX
+        cdef uint32_t decay = 0
         if self.adaptive_policy is not None:
             return LFU_COUNTER_INITIAL + self.adaptive_policy.use_count_of_in_c(stamp)
         if self.lfu_decay_minutes > 0:
@@ -82,7 +85,8 @@ cdef class AccessStats(Table):
         cdef uint32_t stamp = self.fresh_stamp()
         self.report_if_sampled(entry_ref)
         if self.adaptive_policy is not None:
-            self.written_slot, self.written_hash = entry_ref.slot, entry_ref.hash
+            self.written_slot = entry_ref.slot
+            self.written_hash = entry_ref.hash
             if old_stamp < 0:
                 stamp = self.adaptive_policy.stamp_for_new_key_in_c(
                     self.identity_of(key_of(entry), key_size(entry)), eviction_bytes_of(entry))
@@ -96,7 +100,9 @@ cdef class AccessStats(Table):
         return 0
 
     cdef inline int _restamp(self, Entry *entry) except -1:
-        cdef uint32_t stamp = self.fresh_stamp(), counter, above
+        cdef uint32_t stamp = self.fresh_stamp()
+        cdef uint32_t counter
+        cdef uint32_t above
         if self.adaptive_policy is not None:
             stamp = self.adaptive_policy.stamp_after_use_in_c(
                 entry.access >> 8, entry.shape & VOLATILE or not self.budget.only_volatile)
@@ -135,7 +141,8 @@ cdef class AccessStats(Table):
 
     def set_access_tracking(self, int kind, AdaptivePolicy adaptive=None):
         self.pool_count = 0
-        self.access_metric, self.adaptive_policy = kind, adaptive
+        self.access_metric = kind
+        self.adaptive_policy = adaptive
 
     def idle_s(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry
@@ -198,7 +205,10 @@ cdef class AccessStats(Table):
         cdef Slot *slot
         cdef Candidate *candidate
         cdef uint32_t sampled[SAMPLE_BATCH_MAX]
-        cdef int remaining = samples, tries = 32 * samples, count, index
+        cdef int remaining = samples
+        cdef int tries = 32 * samples
+        cdef int count
+        cdef int index
         if self.adaptive_policy is not None:
             self._begin_census(self.count_visible(only_volatile), samples)
         while remaining > 0 and tries > 0 and self.count_visible(only_volatile):
@@ -230,8 +240,8 @@ cdef class AccessStats(Table):
         while self.pool_count:
             self.pool_count -= 1
             candidate = &self.pool[self.pool_count]
-            entry_ref.slot, entry_ref.hash = candidate.slot, <uint32_t>(
-                candidate.table_word >> HASH_SHIFT)
+            entry_ref.slot = candidate.slot
+            entry_ref.hash = <uint32_t>(candidate.table_word >> HASH_SHIFT)
             slot = self.table_at(&entry_ref)
             entry_ref.index = home_of(slot, entry_ref.hash)
             while (entry_ref.index < slot.capacity
@@ -253,7 +263,8 @@ cdef class AccessStats(Table):
         self.weight = self.adaptive_policy.ticks_since_in_c(self.census_at) * keys / samples
         self.census_at = self.adaptive_policy.clock_ticks
         if self.rank_version != self.adaptive_policy.rank_version:
-            self.rank_version, self.pool_count = self.adaptive_policy.rank_version, 0
+            self.rank_version = self.adaptive_policy.rank_version
+            self.pool_count = 0
 
     cdef void _find_volatile(self, EntryRef *entry_ref) noexcept:
         """Advance to the next visible key that has a TTL. At least one such key must exist."""
@@ -291,14 +302,16 @@ cdef class AccessStats(Table):
             memmove(&self.pool[position + 1], &self.pool[position],
                     (self.pool_count - position) * sizeof(Candidate))
             self.pool_count += 1
-        self.pool[position].rank, self.pool[position].table_word = rank, table_word
-        self.pool[position].slot, self.pool[position].access = (
-            entry_ref.slot, entry_ref.entry.access)
+        self.pool[position].rank = rank
+        self.pool[position].table_word = table_word
+        self.pool[position].slot = entry_ref.slot
+        self.pool[position].access = entry_ref.entry.access
 
     def set_hidden_slots(self, bytes flags):
         if flags is not None and len(flags) != SLOT_COUNT:
             raise ValueError("there must be one flag for each slot")
-        self.hidden_slot_flags, self.pool_count = flags, 0
+        self.hidden_slot_flags = flags
+        self.pool_count = 0
         self.recount_hidden()
 
     def pick_eviction_victim(self, int order, bint only_volatile, int samples):
@@ -310,7 +323,8 @@ cdef class AccessStats(Table):
     def evict(self, int64_t target_bytes, int max_count):
         cdef MemoryBudget budget = self.budget
         cdef EntryRef entry_ref
-        keys, values = [], []
+        keys = []
+        values = []
         while len(keys) < max_count and budget.used_bytes > target_bytes:
             entry_ref = self.choose_victim(
                 budget.eviction_order, budget.only_volatile, budget.eviction_samples)

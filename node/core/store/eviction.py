@@ -36,7 +36,8 @@ class AccessStats:
         self.lfu_decay_minutes = 1
         #: Set while a client with CLIENT NO-TOUCH runs a command.
         self.is_no_touch = False
-        self.hits = self.misses = 0
+        self.hits = 0
+        self.misses = 0
         #: Set, together with `TRACK_FREQUENCY`, under the adaptive policy, which has its own stamp
         #: format.
         self.adaptive_policy: AdaptivePolicy | None = None
@@ -70,7 +71,8 @@ class AccessStats:
     def set_hidden_slots(self, flags: bytes | None) -> None:
         """Set the slots that SCAN, `random_key`, `find_expired` and eviction skip."""
         self.hidden_slot_flags = flags
-        self._eviction_candidates, self._keys_left_to_sample = [], []
+        self._eviction_candidates = []
+        self._keys_left_to_sample = []
 
     def is_slot_hidden(self, slot: int) -> bool:
         """Return whether a slot is hidden."""
@@ -87,7 +89,8 @@ class AccessStats:
     def set_access_tracking(self, kind: int, adaptive: AdaptivePolicy | None = None) -> None:
         """Select the statistic to record. Existing stamps remain; see `Store.refresh_some`."""
         self._eviction_candidates.clear()
-        self.access_metric, self.adaptive_policy = kind, adaptive
+        self.access_metric = kind
+        self.adaptive_policy = adaptive
 
     def _eviction_bytes_of(self, key: bytes) -> int:
         """Return the memory freed by evicting a key."""

@@ -43,7 +43,8 @@ cdef Py_ssize_t lzf_decompress_into(
 def lzf_decompress(bytes data not None, size_t max_bytes, bytes window not None):
     cdef const unsigned char *start = <const unsigned char *>PyBytes_AS_STRING(data)
     cdef const unsigned char *at = start
-    cdef Py_ssize_t before = PyBytes_GET_SIZE(window), written
+    cdef Py_ssize_t before = PyBytes_GET_SIZE(window)
+    cdef Py_ssize_t written
     # Don't allocate more than the data can fill: the longest match takes three bytes.
     max_bytes = min(max_bytes, <size_t>PyBytes_GET_SIZE(data) * (LZF_MATCH_MAX // 3))
     cdef bytes text = PyBytes_FromStringAndSize(NULL, before + max_bytes)
@@ -78,7 +79,13 @@ cdef size_t lzf_compress_into(
     cdef uint32_t table[1 << 13]
     cdef int bits = 13 if size > 2048 else 10
     cdef unsigned char *to = packed
-    cdef size_t at = 0, done = 0, earlier, length, longest, distance, recent
+    cdef size_t at = 0
+    cdef size_t done = 0
+    cdef size_t earlier
+    cdef size_t length
+    cdef size_t longest
+    cdef size_t distance
+    cdef size_t recent
     cdef uint32_t slot
     memset(table, 0, sizeof(uint32_t) << bits)
     while at + 3 <= size:
@@ -89,7 +96,8 @@ cdef size_t lzf_compress_into(
             at += 1 + min((at - done) >> 6, <size_t>16)
             continue
         to = put_literals(to, text + done, at - done)
-        length, longest = 3, min(size - at, <size_t>LZF_MATCH_MAX)
+        length = 3
+        longest = min(size - at, <size_t>LZF_MATCH_MAX)
         while length + 8 <= longest and not memcmp(text + earlier + length, text + at + length, 8):
             length += 8
         while length < longest and text[earlier + length] == text[at + length]:

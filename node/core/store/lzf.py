@@ -22,7 +22,8 @@ def lzf_decompress(data: bytes, max_bytes: int, window: bytes) -> tuple[bytes, i
     Return the output and the number of bytes consumed, or `(b"", -1)` if the data is corrupt or the
     output would be longer than `max_bytes`.
     """
-    text, at = bytearray(window), 0
+    text = bytearray(window)
+    at = 0
     while at < len(data):
         first = data[at]
         length = first >> 5
@@ -50,12 +51,15 @@ def lzf_compress(text: bytes) -> bytes:
     """Compress a string. The result is longer than the input if there is nothing to save."""
     # The table maps a hash of three bytes to their last position. Short strings clear less of it.
     bits = 13 if len(text) > 2048 else 10
-    table, packed = [0] * (1 << bits), bytearray()
-    at = done = 0
+    table = [0] * (1 << bits)
+    packed = bytearray()
+    at = 0
+    done = 0
     while at + 3 <= len(text):
         trigram = text[at : at + 3]
         slot = _trigram_hash(trigram, bits)
-        earlier, table[slot] = table[slot], at
+        earlier = table[slot]
+        table[slot] = at
         if not 0 < at - earlier <= _DISTANCE_MAX or not text.startswith(trigram, earlier):
             # Take longer steps through data that doesn't compress.
             at += 1 + min((at - done) >> 6, 16)
@@ -70,7 +74,8 @@ def lzf_compress(text: bytes) -> bytes:
             if length < 9
             else (224 | high_byte, length - 9, low_byte)
         )
-        at = done = at + length
+        at = at + length
+        done = at
         # Indexing the end of each match makes JSON about 10% smaller.
         for recent in range(at - 2, min(at, len(text) - 2)):
             table[_trigram_hash(text[recent : recent + 3], bits)] = recent

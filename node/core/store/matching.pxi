@@ -29,7 +29,8 @@ cdef bint matches_star_pattern(Slice pattern, Slice text) noexcept:
     if end - at < star - part or memcmp(at, part, star - part):
         return False
     while True:
-        at, part = at + (star - part), star + 1
+        at = at + (star - part)
+        part = star + 1
         star = <const char *>memchr(part, c"*", last - part)
         if star == NULL:
             return end - at >= last - part and not memcmp(end - (last - part), part, last - part)
@@ -44,17 +45,21 @@ cdef bint matches_glob_table(Slice table, Slice text) noexcept:
     cdef const char *end = table.at + table.size
     # After a mismatch, the last star takes one more byte.
     cdef const char *after_star = NULL
-    cdef size_t index = 0, star_end = 0
+    cdef size_t index = 0
+    cdef size_t star_end = 0
     while index < text.size:
         if row < end and row[0] == c"*":
             row += 256
-            after_star, star_end = row, index
+            after_star = row
+            star_end = index
         elif row < end and row[<uint8_t>text.at[index]]:
-            row, index = row + 256, index + 1
+            row = row + 256
+            index = index + 1
         elif after_star == NULL or after_star == end:
             return after_star == end
         else:
-            row, star_end = after_star, star_end + 1
+            row = after_star
+            star_end = star_end + 1
             index = star_end
     return row == end or (row + 256 == end and row[0] == c"*")
 

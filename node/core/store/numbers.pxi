@@ -11,7 +11,8 @@ cdef class NumberArray:
         self.uint32s = <uint32_t *>calloc(max(size_bytes, 1), 1)
         if self.uint32s == NULL:
             raise MemoryError
-        self.floats, self.integers = <double *>self.uint32s, <int64_t *>self.uint32s
+        self.floats = <double *>self.uint32s
+        self.integers = <int64_t *>self.uint32s
 
     def __dealloc__(self):
         free(self.uint32s)

@@ -6,5 +6,6 @@ class NumberArray:
 
     def __init__(self, size_bytes: int) -> None:
         memory = memoryview(bytearray(size_bytes))
-        self.floats, self.integers = memory.cast("d"), memory.cast("q")
+        self.floats = memory.cast("d")
+        self.integers = memory.cast("q")
         self.uint32s = memory.cast("I")

@@ -149,12 +149,15 @@ cdef int reserve_addresses() except -1:
 
     Under `ulimit -v`, half of the address space is left for Python.
     """
-    cdef size_t system_page = system_page_bytes(), size, count
+    cdef size_t system_page = system_page_bytes()
+    cdef size_t size
+    cdef size_t count
     cdef SizeClass *each
     cdef void *at = NULL
     for size in range(16, PAGE_BYTES + 1, 16):
         each = &SIZE_CLASSES[size_class_index(size)]
-        each.bytes, each.chunks_per_page = size, PAGE_BYTES // size
+        each.bytes = size
+        each.chunks_per_page = PAGE_BYTES // size
         each.units = ((each.chunks_per_page * size - 1 | system_page - 1) + 1) >> UNIT_BITS
     # Reserve more than the physical memory: a page may be barely half used, and there may be swap.
     count = min(4 * physical_bytes(), address_limit() // 2) >> PAGE_BITS
@@ -169,7 +172,8 @@ cdef int reserve_addresses() except -1:
     HEAP.flags = <uint8_t *>map_range(count)
     if at == NULL or HEAP.pages == NULL or HEAP.flags == NULL:
         raise MemoryError("the system grants no addresses for the keys")
-    HEAP.base, HEAP.capacity = <char *>at, count << PAGE_BITS
+    HEAP.base = <char *>at
+    HEAP.capacity = count << PAGE_BITS
     # A huge page would stay resident as long as any part of it is used.
     avoid_huge_pages(HEAP.base, HEAP.capacity)
     return 0
@@ -204,7 +208,8 @@ cdef inline void mark_page_has_objects(const void *at) noexcept:
 
 
 cdef void open_page(SizeClass *size, Page *page) noexcept:
-    page.next, page.previous = size.open, NULL
+    page.next = size.open
+    page.previous = NULL
     if size.open != NULL:
         size.open.previous = page
     size.open = page
@@ -294,8 +299,10 @@ cdef Page *add_page(SizeClass *size) noexcept:
         HEAP.used_page_count += 1
     if page.units > size.units:
         discard(start_of(page) + (size.units << UNIT_BITS), (page.units - size.units) << UNIT_BITS)
-    page.free_list, page.next_unused = NULL, start_of(page)
-    page.size, page.units = size - SIZE_CLASSES, size.units
+    page.next_unused = start_of(page)
+    page.free_list = NULL
+    page.size = size - SIZE_CLASSES
+    page.units = size.units
     open_page(size, page)
     size.free_count += size.chunks_per_page
     HEAP.held += size.units << UNIT_BITS
@@ -421,7 +428,9 @@ cdef void *reallocate(void *at, size_t size) noexcept:
 
 
 def page_stats():
-    cdef int64_t reclaimable = 0, wasted = HEAP.held - HEAP.marked - HEAP.live, pages
+    cdef int64_t reclaimable = 0
+    cdef int64_t wasted = HEAP.held - HEAP.marked - HEAP.live
+    cdef int64_t pages
     cdef SizeClass *size
     cdef int number
     for number in range(SIZE_CLASS_COUNT):
@@ -439,7 +448,8 @@ def page_stats():
 
 
 def mark_pages_for_defrag(size_t start, size_t count):
-    cdef size_t number, stop = min(start + count, HEAP.used_page_count)
+    cdef size_t number
+    cdef size_t stop = min(start + count, HEAP.used_page_count)
     cdef Page *page
     cdef SizeClass *size
     cdef int64_t free_count

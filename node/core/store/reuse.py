@@ -48,7 +48,10 @@ class ReuseSample:
     _position_by_key_hash: NumberArray
 
     def __init__(self) -> None:
-        self.sampling_hash_threshold = self.reads = self._total_bytes = self._last_position = 0
+        self.sampling_hash_threshold = 0
+        self.reads = 0
+        self._total_bytes = 0
+        self._last_position = 0
         self._smallest_cache_bytes = 0.0
         self._misses_by_cache_size = NumberArray(8 * _SIMULATED_CACHE_SIZE_COUNT)
         self._key_hashes = self._sizes = self._size_fenwick_tree = self._position_by_key_hash = (
@@ -78,7 +81,8 @@ class ReuseSample:
         """Return the number of misses at each cache size since the last call."""
         misses: NumberArray = self._misses_by_cache_size
         size: int
-        self._misses_by_cache_size, found = NumberArray(8 * _SIMULATED_CACHE_SIZE_COUNT), []
+        self._misses_by_cache_size = NumberArray(8 * _SIMULATED_CACHE_SIZE_COUNT)
+        found = []
         for size in range(_SIMULATED_CACHE_SIZE_COUNT):
             found += [misses.floats[size]]
         return found
@@ -132,8 +136,10 @@ class ReuseSample:
     def _append_as_most_recent(self, home: int, identity: int, size_bytes: int) -> None:
         position: int = self._last_position + 1
         before: int = self._last_position
-        self._last_position = self._position_by_key_hash.uint32s[home] = position
-        self._key_hashes.integers[position], self._sizes.integers[position] = identity, size_bytes
+        self._last_position = position
+        self._position_by_key_hash.uint32s[home] = position
+        self._key_hashes.integers[position] = identity
+        self._sizes.integers[position] = size_bytes
         self._total_bytes += size_bytes
         while before > position & position - 1:
             size_bytes += self._size_fenwick_tree.integers[before]
@@ -163,15 +169,12 @@ class ReuseSample:
             if identities.integers[first] >> _HASH_SHIFT >= self.sampling_hash_threshold:
                 sizes.integers[first] = 0
             count += sizes.integers[first] > 0
-        self._key_hashes, self._sizes = (
-            NumberArray(8 * _RECENCY_POSITION_COUNT),
-            NumberArray(8 * _RECENCY_POSITION_COUNT),
-        )
-        self._size_fenwick_tree, self._position_by_key_hash = (
-            NumberArray(8 * _RECENCY_POSITION_COUNT),
-            NumberArray(4 * (_HASH_TABLE_MASK + 1)),
-        )
-        self._last_position = self._total_bytes = 0
+        self._key_hashes = NumberArray(8 * _RECENCY_POSITION_COUNT)
+        self._sizes = NumberArray(8 * _RECENCY_POSITION_COUNT)
+        self._size_fenwick_tree = NumberArray(8 * _RECENCY_POSITION_COUNT)
+        self._position_by_key_hash = NumberArray(4 * (_HASH_TABLE_MASK + 1))
+        self._last_position = 0
+        self._total_bytes = 0
         for position in range(first, last + 1):
             identity = identities.integers[position]
             if sizes.integers[position]:

@@ -58,9 +58,12 @@ cdef class SnapshotStore(AccessStats):
     def read_snapshot_batch(self, uint32_t number, uint32_t start, tuple texts, size_t max_bytes,
                   bint only_unsaved):
         cdef Slot *slot = &self.slots[number % SLOT_COUNT]
-        cdef size_t longest = 0 if texts is None else texts[0], count = 0, work = 0
+        cdef size_t longest = 0 if texts is None else texts[0]
+        cdef size_t count = 0
+        cdef size_t work = 0
         cdef SlotIterator walk = walk_from(slot, start)
-        cdef uint32_t hash = 0, last = start
+        cdef uint32_t hash = 0
+        cdef uint32_t last = start
         cdef uint64_t table_word
         cdef Buffer buffer
         cdef Entry *entry
@@ -74,7 +77,8 @@ cdef class SnapshotStore(AccessStats):
                 hash = <uint32_t>(table_word >> HASH_SHIFT)
                 if hash != last and work >= max_bytes:
                     break
-                last, entry = hash, entry_of(table_word)
+                last = hash
+                entry = entry_of(table_word)
                 if only_unsaved and entry.shape & SNAPSHOT_MARK == slot.mark:
                     work += 16
                 elif texts is not None and add_rdb_key(self, entry, &buffer, longest, encode):

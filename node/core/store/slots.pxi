@@ -65,7 +65,8 @@ cdef inline uint64_t hash_after(Slot *table, uint64_t hash) noexcept:
 cdef inline SlotIterator walk_from(Slot *slot, uint64_t start) noexcept:
     """Return an iterator over the words with a hash of at least `start`."""
     cdef SlotIterator walk
-    walk.slot, walk.start = slot, start
+    walk.slot = slot
+    walk.start = start
     walk.table = table_of(slot, start)
     walk.index = home_of(walk.table, start)
     return walk
@@ -120,7 +121,8 @@ cdef void free_table(Slot *slot) noexcept:
 
 cdef size_t copy_words(Slot *slot, uint64_t *target) noexcept:
     """Copy the `slot.count` words of a table and its parts in order, and return their number."""
-    cdef size_t index, count = 0
+    cdef size_t index
+    cdef size_t count = 0
     for index in range(slot.capacity):
         if slot.is_split:
             count += copy_words(parts_of(slot) + index, target + count)
@@ -135,7 +137,8 @@ cdef bint fill_table(Slot *table, const uint64_t *table_words, uint32_t size) no
 
     Return False if there isn't enough memory.
     """
-    cdef uint32_t index, last = 0
+    cdef uint32_t index
+    cdef uint32_t last = 0
     for index in range(size):
         if table_words[index]:
             last = max(last, home_of(table, table_words[index] >> HASH_SHIFT)) + 1
@@ -145,7 +148,8 @@ cdef bint fill_table(Slot *table, const uint64_t *table_words, uint32_t size) no
     table.table_words = <uint64_t *>allocate_zeros(last * <size_t>8)
     if table.table_words == NULL:
         return False
-    table.capacity, last = last, 0
+    table.capacity = last
+    last = 0
     for index in range(size):
         if table_words[index]:
             last = max(last, home_of(table, table_words[index] >> HASH_SHIFT))
@@ -157,10 +161,12 @@ cdef bint fill_table(Slot *table, const uint64_t *table_words, uint32_t size) no
 cdef bint fill_parts(Slot *split, Slot *table) noexcept:
     """Distribute the words of a table to the empty parts of `split`. See `fill_table`."""
     cdef Slot *part
-    cdef uint32_t first, end = 0
+    cdef uint32_t first
+    cdef uint32_t end = 0
     cdef int number
     for number in range(PARTS):
-        part, first = parts_of(split) + number, end
+        part = parts_of(split) + number
+        first = end
         part.shift = split.shift + PART_BITS
         while end < table.capacity and (
                 not table.table_words[end]

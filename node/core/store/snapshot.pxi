@@ -99,7 +99,8 @@ cdef bint read_rdb_string(const unsigned char **at, const unsigned char *end, Bu
         size = read_length(&here, end)
         if not 0 <= size <= end - here:
             return False
-        text.at, text.size = <const char *>here, size
+        text.at = <const char *>here
+        text.size = size
         at[0] = here + size
         return True
     if here[0] <= INTEGER_32:
@@ -122,7 +123,8 @@ cdef bint read_rdb_string(const unsigned char **at, const unsigned char *end, Bu
             or not 0 < size <= min(<int64_t>STRING_MAX, packed * LZF_RATIO_MAX)):
         return False
     reserve(space, size)
-    text.at, text.size = space.at, size
+    text.at = space.at
+    text.size = size
     at[0] = here + packed
     return lzf_decompress_into(&here, at[0], space.at, 0, size) == size and here == at[0]
 
@@ -158,7 +160,9 @@ cdef (size_t, size_t) load_small_keys(
     try:
         while at < end:
             here = at
-            expire_at_ms, idle_s, frequency = NO_EXPIRY, -1, -1
+            expire_at_ms = NO_EXPIRY
+            idle_s = -1
+            frequency = -1
             if here[0] == OPCODE_EXPIRETIME_MS and end - here > 9:
                 memcpy(&expire_at_ms, here + 1, 8)
                 here += 9
@@ -174,7 +178,8 @@ cdef (size_t, size_t) load_small_keys(
                     or (expire_at_ms != NO_EXPIRY and expire_at_ms < oldest_ms)
                     or not read_rdb_string(&here, end, &spaces[0], &key)):
                 break
-            collection, body = None, here
+            collection = None
+            body = here
             if type_number != TYPE_STRING:
                 collection = read_small_collection(
                     type_number, &here, end, store.encoding_limits, &spaces[1])
@@ -213,10 +218,14 @@ cdef int add_rdb_length(Buffer *buffer, uint64_t length) except -1:
         text[0] = <char>length
         return add(buffer, text, 1)
     if length < 0x4000:
-        text[0], text[1] = <char>(0x40 | length >> 8), <char>(length & 255)
+        text[0] = <char>(0x40 | length >> 8)
+        text[1] = <char>(length & 255)
         return add(buffer, text, 2)
-    text[0], text[1], text[2] = <char>LENGTH_32, <char>(length >> 24), <char>(length >> 16 & 255)
-    text[3], text[4] = <char>(length >> 8 & 255), <char>(length & 255)
+    text[0] = <char>LENGTH_32
+    text[1] = <char>(length >> 24)
+    text[2] = <char>(length >> 16 & 255)
+    text[3] = <char>(length >> 8 & 255)
+    text[4] = <char>(length & 255)
     return add(buffer, text, 5)
 
 
@@ -277,7 +286,8 @@ cdef bint add_rdb_key(SnapshotStore store, Entry *entry, Buffer *buffer, size_t 
         if not type_number:
             return False
     if entry.shape & VOLATILE:
-        code, expire_at_ms = <char>OPCODE_EXPIRETIME_MS, expiry_of(entry)
+        code = <char>OPCODE_EXPIRETIME_MS
+        expire_at_ms = expiry_of(entry)
         add(buffer, &code, 1)
         add(buffer, <char *>&expire_at_ms, 8)
     if store.access_metric == TRACK_FREQUENCY:

@@ -46,7 +46,8 @@ cdef Collection read_small_collection(
 cdef Collection read_counted_members(
         int type_number, const unsigned char **at, const unsigned char *end, EncodingLimits limits,
         Buffer *spaces):
-    cdef int64_t index, count = read_length(at, end)
+    cdef int64_t index
+    cdef int64_t count = read_length(at, end)
     cdef Slice name, text
     cdef Members value
     if not 0 < count <= SMALL_COLLECTION_COUNT:
@@ -71,8 +72,11 @@ cdef Collection read_counted_members(
 
 cdef Collection set_from_intset(Slice body, EncodingLimits limits):
     cdef SetValue value = SetValue(limits)
-    cdef uint32_t width = 0, count = 0, index
-    cdef int64_t number = 0, previous = 0
+    cdef uint32_t width = 0
+    cdef uint32_t count = 0
+    cdef uint32_t index
+    cdef int64_t number = 0
+    cdef int64_t previous = 0
     if body.size <= INTSET_HEADER:
         return None
     memcpy(&width, body.at, 4)
@@ -92,7 +96,8 @@ cdef Collection set_from_intset(Slice body, EncodingLimits limits):
 
 cdef Collection collection_from_listpack(int type_number, bytes listpack, EncodingLimits limits):
     cdef Slice elements
-    cdef int64_t count = 0, size
+    cdef int64_t count = 0
+    cdef int64_t size
     cdef size_t offset = 0
     cdef ListValue items
     if type_number == TYPE_QUICKLIST:
@@ -104,7 +109,8 @@ cdef Collection collection_from_listpack(int type_number, bytes listpack, Encodi
         size = validated_element_size(elements.at + offset, elements.at + elements.size)
         if not size:
             return None
-        offset, count = offset + size, count + 1
+        offset = offset + size
+        count = count + 1
     if not count or not has_element_count(listpack, count):
         return None
     if type_number == TYPE_SET_LISTPACK:
@@ -242,7 +248,8 @@ cdef int add_small_collection(
 
 cdef bytes intset_of(SetValue value, Buffer *body):
     # The set itself stays wide after its large members have been removed.
-    cdef int64_t index, number = max(~value._number_at(0), value._number_at(value.size - 1))
+    cdef int64_t index
+    cdef int64_t number = max(~value._number_at(0), value._number_at(value.size - 1))
     cdef uint32_t header[2]
     header[0] = 2 if number <= 0x7FFF else 4 if number <= 0x7FFFFFFF else 8
     header[1] = <uint32_t>value.size
@@ -271,7 +278,8 @@ cdef bytes listpack_of_zset(ZSetValue value, Buffer *body):
     cdef Slice name
     add(body, b"\0\0\0\0\0\0", LISTPACK_HEADER)
     for index in range(value.size):
-        name, score = value._text(&location), value._score(&location)
+        name = value._text(&location)
+        score = value._score(&location)
         add_element(body, name.at, name.size)
         # Like `format_double_for_listpack`.
         if 1 <= fabs(score) <= 4611686018427387904.0 and score == <int64_t>score:

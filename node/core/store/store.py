@@ -270,7 +270,9 @@ class Store(CompressingStore):
 
         Return the evicted keys and the values that may be slow to free.
         """
-        budget, keys, values = self.budget, list[bytes](), []
+        budget = self.budget
+        keys = list[bytes]()
+        values = []
         while len(keys) < max_count and budget.used_bytes > target_bytes:
             found = self.pick_eviction_victim(
                 budget.eviction_order, budget.only_volatile, budget.eviction_samples
@@ -314,7 +316,8 @@ class Store(CompressingStore):
             self._add_used_bytes(TTL_OVERHEAD_BYTES)
         ends[key] = at_ms
         if at_ms < self.earliest_expiry_ms:
-            self.earliest_expiry_ms, self.clock.has_earlier_expiry = at_ms, True
+            self.earliest_expiry_ms = at_ms
+            self.clock.has_earlier_expiry = True
 
     def persist(self, key: bytes) -> bool:
         """Remove a key's TTL and return whether it had one."""
@@ -427,7 +430,8 @@ class Store(CompressingStore):
         """Remove and return all keys in the given slots, or in all slots by default."""
         taken: list[dict[bytes, Value]] = []
         for slot in range(SLOT_COUNT) if slots is None else slots:
-            values, ends = self._values[slot], self._expiries[slot]
+            values = self._values[slot]
+            ends = self._expiries[slot]
             if not values:
                 continue
             for key, value in values.items():
@@ -439,7 +443,8 @@ class Store(CompressingStore):
             self.volatile_key_count -= len(ends)
             taken.append(values)
             self._unsaved.pop(slot, None)
-            self._values[slot], self._expiries[slot] = {}, {}
+            self._values[slot] = {}
+            self._expiries[slot] = {}
         return RemovedKeys(taken)
 
     def can_adopt_slot(self, slot: int, other: "Store") -> bool:

@@ -74,7 +74,8 @@ cdef class Table:
 
     cdef inline void record_expiry(self, int64_t expire_at_ms) noexcept:
         if expire_at_ms < self.earliest_expiry_ms:
-            self.earliest_expiry_ms, self.clock.has_earlier_expiry = expire_at_ms, True
+            self.earliest_expiry_ms = expire_at_ms
+            self.clock.has_earlier_expiry = True
 
     cdef inline void write_expiry(self, Entry *entry, int64_t expire_at_ms) noexcept:
         memcpy(entry + 1, &expire_at_ms, 8)
@@ -82,7 +83,8 @@ cdef class Table:
 
     cdef void recount_hidden(self) noexcept:
         cdef uint32_t slot
-        self.hidden_count = self.hidden_volatile_count = 0
+        self.hidden_count = 0
+        self.hidden_volatile_count = 0
         memset(self.hidden_groups, 0, sizeof(self.hidden_groups))
         for slot in range(SLOT_COUNT):
             if self.hides(slot):
@@ -126,7 +128,8 @@ cdef class Table:
         cdef uint64_t table_word, hash
         entry_ref.slot = slot_of(key, size)
         entry_ref.hash = hash_of(key, size, self.secret)
-        entry_ref.entry, entry_ref.is_expired = NULL, False
+        entry_ref.entry = NULL
+        entry_ref.is_expired = False
         slot = self.table_at(&entry_ref)
         entry_ref.index = home_of(slot, entry_ref.hash)
         while entry_ref.index < slot.capacity:
@@ -167,8 +170,8 @@ cdef class Table:
             prefetch(slot.table_words + home_of(slot, hashes[index]))
         for index in range(count):
             slot = table_of(&self.slots[slots[index]], hashes[index])
-            table_word, end = slot.table_words + home_of(
-                slot, hashes[index]), slot.table_words + slot.capacity
+            table_word = slot.table_words + home_of(slot, hashes[index])
+            end = slot.table_words + slot.capacity
             while (table_word < end and table_word[0]
                     and table_word[0] >> HASH_SHIFT < hashes[index]):
                 table_word += 1
@@ -217,9 +220,14 @@ cdef class Table:
             self, uint64_t position, size_t max_count, Buffer *found) except -1:
         """Collect about `max_count` distinct entries that have a TTL, and return the next position.
         """
-        cdef uint32_t number = position % SLOT_COUNT, index
-        cdef uint64_t threshold = position // SLOT_COUNT, last = threshold, table_word, hash
-        cdef size_t count = 0, table_words = 0
+        cdef uint32_t number = position % SLOT_COUNT
+        cdef uint32_t index
+        cdef uint64_t threshold = position // SLOT_COUNT
+        cdef uint64_t last = threshold
+        cdef uint64_t table_word
+        cdef uint64_t hash
+        cdef size_t count = 0
+        cdef size_t table_words = 0
         cdef SlotIterator walk
         cdef Entry *entry
         while number < SLOT_COUNT:
@@ -228,11 +236,14 @@ cdef class Table:
                 # This is faster than `next_word`, because gaps need no test of their own.
                 for index in range(walk.index, walk.table.capacity):
                     table_word = walk.table.table_words[index]
-                    hash, table_words = table_word >> HASH_SHIFT, table_words + 1
+                    hash = table_word >> HASH_SHIFT
+                    table_words = table_words + 1
                     if (count >= max_count or table_words > EXPIRY_SCAN_WORDS_MAX) and hash > last:
                         return hash * SLOT_COUNT + number
                     if table_word >> VOLATILE_SHIFT & 1 and hash >= threshold:
-                        last, count, entry = hash, count + 1, entry_of(table_word)
+                        last = hash
+                        count = count + 1
+                        entry = entry_of(table_word)
                         prefetch(entry)
                         add(found, <char *>&entry, sizeof(entry))
                 if not next_table(&walk):
@@ -317,9 +328,11 @@ cdef class Table:
         cdef uint64_t *table_words = slot.table_words
         cdef uint32_t size = slot.capacity
         cdef Slot new = slot[0]
-        new.homes, new.is_split = homes, False
+        new.homes = homes
+        new.is_split = False
         if slot.is_split:
-            table_words, size = &joined[0], <uint32_t>copy_words(slot, joined)
+            table_words = &joined[0]
+            size = <uint32_t>copy_words(slot, joined)
         if not fill_table(&new, table_words, size):
             raise MemoryError
         self._replace_table(slot, &new)
@@ -327,7 +340,9 @@ cdef class Table:
 
     cdef int _split(self, Slot *slot) except -1:
         cdef Slot new = slot[0]
-        new.homes, new.capacity, new.is_split = 0, PARTS, True
+        new.homes = 0
+        new.capacity = PARTS
+        new.is_split = True
         new.table_words = <uint64_t *>allocate_zeros(PARTS * sizeof(Slot))
         if new.table_words == NULL:
             raise MemoryError
@@ -450,7 +465,10 @@ cdef class Table:
             self, uint32_t slot, uint64_t threshold, uint64_t count, Buffer *entries) except -1:
         """Collect about `count` entries from `threshold` on. Return the next threshold, or 0."""
         cdef SlotIterator walk = walk_from(&self.slots[slot % SLOT_COUNT], threshold)
-        cdef uint64_t table_word, hash, last = threshold, found = 0
+        cdef uint64_t table_word
+        cdef uint64_t hash
+        cdef uint64_t last = threshold
+        cdef uint64_t found = 0
         cdef Entry *entry
         if threshold >> HASH_BITS:
             return 0
@@ -458,7 +476,9 @@ cdef class Table:
             hash = table_word >> HASH_SHIFT
             if hash != last and found >= count:
                 return hash
-            last, found, entry = hash, found + 1, entry_of(table_word)
+            last = hash
+            found = found + 1
+            entry = entry_of(table_word)
             prefetch(entry)
             add(entries, <char *>&entry, sizeof(entry))
         return 0
@@ -485,7 +505,9 @@ cdef class Table:
                 removed.slot_count += 1
                 memset(&self.slots[number], 0, sizeof(Slot))
                 self.volatile_counts[number] = 0
-        removed.count, self.count, self.volatile_key_count = self.count, 0, 0
+        removed.count = self.count
+        self.count = 0
+        self.volatile_key_count = 0
         memset(self.groups, 0, sizeof(self.groups))
         self.recount_hidden()
         self.count_bytes(-self.used_bytes)
@@ -512,7 +534,8 @@ cdef class Table:
 
     cdef uint32_t _find_visible_slot(self, uint64_t *position) noexcept:
         """Return the slot of the nth visible key, and make `position` relative to that slot."""
-        cdef uint32_t group = 0, number
+        cdef uint32_t group = 0
+        cdef uint32_t number
         while position[0] >= self.groups[group] - self.hidden_groups[group]:
             position[0] -= self.groups[group] - self.hidden_groups[group]
             group += 1
@@ -543,7 +566,8 @@ cdef class Table:
             while position >= slot.count:
                 position -= slot.count
                 slot += 1
-        entry_ref.slot, entry_ref.index = number, <uint32_t>self.random_below(slot.capacity)
+        entry_ref.index = <uint32_t>self.random_below(slot.capacity)
+        entry_ref.slot = number
         while not slot.table_words[entry_ref.index]:
             entry_ref.index = entry_ref.index + 1u if entry_ref.index + 1 < slot.capacity else 0
         entry_ref.hash = <uint32_t>(slot.table_words[entry_ref.index] >> HASH_SHIFT)

@@ -58,7 +58,9 @@ cdef class Buckets(Collection):
         if not self.is_borrowed:
             self._free_bucket(&self.single_bucket)
         self._free_directory()
-        self.size, self.is_borrowed, self.longest = 0, False, BUCKET_MAX
+        self.size = 0
+        self.is_borrowed = False
+        self.longest = BUCKET_MAX
         memset(&self.single_bucket, 0, sizeof(Bucket))
         return 0
 
@@ -82,7 +84,8 @@ cdef class Buckets(Collection):
             if at == NULL:
                 raise MemoryError
             memcpy(at, self.single_bucket.at, self.single_bucket.size)
-            self.single_bucket.at, self.is_borrowed = at, False
+            self.single_bucket.at = at
+            self.is_borrowed = False
             self.used_bytes += allocation_size(bucket_capacity_for(self.single_bucket.size))
         return 0
 
@@ -146,7 +149,10 @@ cdef class Buckets(Collection):
         cdef size_t more = 0 if expire_at_ms == NO_EXPIRY else EXPIRY_BYTES
         cdef char *at
         cdef int index
-        texts[0], texts[1], long_strings[0], long_strings[1] = text, value, NULL, NULL
+        texts[0] = text
+        texts[1] = value
+        long_strings[0] = NULL
+        long_strings[1] = NULL
         for index in range(2):
             if texts[index] != NULL:
                 more += stored_string_size(texts[index])
@@ -178,7 +184,8 @@ cdef class Buckets(Collection):
     cdef inline void _find_long_strings(
             self, const char *at, const char *end, LongString **found) noexcept:
         """Find the out-of-line strings in a range of a bucket. There are at most two."""
-        found[0] = found[1] = NULL
+        found[0] = NULL
+        found[1] = NULL
         if not self.long_string_count:
             return
         while at < end:
@@ -198,13 +205,16 @@ cdef class Buckets(Collection):
         """Return the directory or branch that points to the bucket for a hash."""
         cdef DirectoryRef found
         cdef uint32_t number
-        found.at, found.skipped, found.bits = self.directory, 0, self.bits
+        found.at = self.directory
+        found.skipped = 0
+        found.bits = self.bits
         while True:
             number = found.at[hash << found.skipped >> (64 - found.bits)]
             if not number & BRANCH:
                 return found
             found.at = self.branches[number ^ BRANCH].directory
-            found.skipped, found.bits = self.branches[number ^ BRANCH].skipped, BRANCH_BITS
+            found.skipped = self.branches[number ^ BRANCH].skipped
+            found.bits = BRANCH_BITS
 
     cdef uint32_t _bucket_index_of(self, uint64_t hash) noexcept:
         """Return the index of the bucket for a hash."""
@@ -237,8 +247,11 @@ cdef class Buckets(Collection):
             raise MemoryError
         buckets[0] = self.single_bucket
         memset(&self.single_bucket, 0, sizeof(Bucket))
-        self.buckets, self.bucket_count, self.bucket_capacity = buckets, 1, 4
-        self.directory, self.bits = directory, 1
+        self.buckets = buckets
+        self.bucket_count = 1
+        self.bucket_capacity = 4
+        self.directory = directory
+        self.bits = 1
         self.used_bytes += allocation_size(4 * sizeof(Bucket)) + allocation_size(
             2 * sizeof(uint32_t))
         return 0
@@ -256,7 +269,8 @@ cdef class Buckets(Collection):
 
     cdef int _split(self, uint32_t number) except -1:
         """Split a bucket, moving the members whose next hash bit is set to a new bucket."""
-        cdef Bucket old = self.buckets[number], new = old
+        cdef Bucket old = self.buckets[number]
+        cdef Bucket new = old
         cdef uint64_t bit = <uint64_t>1 << (63 - old.depth)
         cdef DirectoryRef directory = self._directory_for(old.first)
         cdef const char *at = old.at
@@ -271,7 +285,9 @@ cdef class Buckets(Collection):
             raise MemoryError
         self.used_bytes += allocation_size(bucket_capacity_for(old.size))
         new.first |= bit
-        new.size = new.count = old.size = 0
+        new.size = 0
+        new.count = 0
+        old.size = 0
         new.depth = old.depth = old.depth + 1
         while at < end:
             after = skip_member(at, self.has_values)
@@ -287,7 +303,8 @@ cdef class Buckets(Collection):
         old.count -= new.count
         self._shrink(&old, self.buckets[number].size)
         self._shrink(&new, self.buckets[number].size)
-        self.buckets[number], self.buckets[self.bucket_count] = old, new
+        self.buckets[number] = old
+        self.buckets[self.bucket_count] = new
         self.bucket_count += 1
         self._point_directory_at(&new, self.bucket_count - 1)
         return 0
@@ -313,7 +330,9 @@ cdef class Buckets(Collection):
         """Double the directory or add a branch, so that the bucket for `hash` can be split."""
         cdef uint32_t *directory
         cdef Branch *branches
-        cdef uint32_t index, position, count = 1 << self.bits
+        cdef uint32_t index
+        cdef uint32_t position
+        cdef uint32_t count = 1 << self.bits
         # Random hashes need up to 8 directory entries per bucket.
         if not found.skipped and count < BRANCH and count // 8 <= self.bucket_count + 1:
             directory = <uint32_t *>reallocate(self.directory, 2 * count * sizeof(uint32_t))
@@ -324,7 +343,8 @@ cdef class Buckets(Collection):
                 directory[2 * (count - index) - 2] = directory[count - index - 1]
             self.used_bytes += (<int64_t>allocation_size(2 * count * sizeof(uint32_t))
                                 - <int64_t>allocation_size(count * sizeof(uint32_t)))
-            self.directory, self.bits = directory, self.bits + 1
+            self.directory = directory
+            self.bits = self.bits + 1
             return 0
         if not self.branch_count & (self.branch_count - 1):  # The array is full.
             count = max(1u, 2u * self.branch_count)
@@ -354,7 +374,8 @@ cdef class Buckets(Collection):
                 raise MemoryError
             self.used_bytes += (<int64_t>allocation_size(capacity * sizeof(Bucket))
                                 - <int64_t>allocation_size(self.bucket_capacity * sizeof(Bucket)))
-            self.buckets, self.bucket_capacity = buckets, capacity
+            self.buckets = buckets
+            self.bucket_capacity = capacity
         return 0
 
     cdef int _join(self, uint32_t number) noexcept:
@@ -363,7 +384,8 @@ cdef class Buckets(Collection):
         cdef Bucket *half
         cdef DirectoryRef directory = self._directory_for(bucket.first)
         cdef uint64_t bit
-        cdef uint32_t other, last = self.bucket_count - 1
+        cdef uint32_t other
+        cdef uint32_t last = self.bucket_count - 1
         cdef char *at
         if bucket.depth <= directory.skipped or not bucket.depth:
             return 0
@@ -392,7 +414,8 @@ cdef class Buckets(Collection):
 
     cdef void _shrink_directory(self) noexcept:
         """Shrink the bucket array and the directory where possible."""
-        cdef uint32_t count = 1 << self.bits, index
+        cdef uint32_t count = 1 << self.bits
+        cdef uint32_t index
         cdef int depth = 1
         cdef void *at
         if self.bucket_count * 2 < self.bucket_capacity:
@@ -400,7 +423,8 @@ cdef class Buckets(Collection):
             if at != NULL:
                 self.used_bytes -= (<int64_t>allocation_size(self.bucket_capacity * sizeof(Bucket))
                                     - <int64_t>allocation_size(self.bucket_count * sizeof(Bucket)))
-                self.buckets, self.bucket_capacity = <Bucket *>at, self.bucket_count
+                self.buckets = <Bucket *>at
+                self.bucket_capacity = self.bucket_count
         for index in range(self.bucket_count):
             depth = max(depth, self.buckets[index].depth)
         while not self.branch_count and self.bits > depth and count >= 8 * self.bucket_count:
@@ -431,7 +455,8 @@ cdef class Buckets(Collection):
         for index in range(self.bucket_count):
             self._free_memory(&self.buckets[index])
         self._free_directory()
-        self.single_bucket, self.longest = single_bucket, BUCKET_MAX
+        self.single_bucket = single_bucket
+        self.longest = BUCKET_MAX
         return 0
 
     cdef void _free_memory(self, Bucket *bucket) noexcept:
@@ -451,5 +476,9 @@ cdef class Buckets(Collection):
         deallocate(self.buckets)
         deallocate(self.directory)
         deallocate(self.branches)
-        self.buckets, self.directory, self.branches = NULL, NULL, NULL
-        self.bucket_count = self.bucket_capacity = self.branch_count = 0
+        self.buckets = NULL
+        self.directory = NULL
+        self.branches = NULL
+        self.bucket_count = 0
+        self.bucket_capacity = 0
+        self.branch_count = 0

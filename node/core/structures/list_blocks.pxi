@@ -52,7 +52,8 @@ cdef class Blocks(Collection):
     cdef ElementLocation last
 
     def __cinit__(self, *args, **options):
-        self.blocks, self.row_capacity = self.inline_blocks, INLINE_BLOCKS
+        self.blocks = self.inline_blocks
+        self.row_capacity = INLINE_BLOCKS
         self.used_bytes = OBJECT_BYTES
         self.last.number = -1
 
@@ -80,15 +81,21 @@ cdef class Blocks(Collection):
         """Free all blocks."""
         self._free(self.head, self.tail)
         self._free_row()
-        self.blocks, self.row_capacity, self.head, self.tail = (
-            self.inline_blocks, INLINE_BLOCKS, 0, 0)
+        self.blocks = self.inline_blocks
+        self.row_capacity = INLINE_BLOCKS
+        self.head = 0
+        self.tail = 0
         return 0
 
     cdef int _borrow(self, const char *text, int64_t size, int64_t count) except -1:
         """Borrow encoded elements without copying them. The list must be empty."""
         cdef Block *block = &self.blocks[0]
-        block.text, block.start, block.end, block.capacity = <char *>text, 0, size, 0
-        self.head, self.tail = 0, 1
+        block.text = <char *>text
+        block.start = 0
+        block.end = size
+        block.capacity = 0
+        self.head = 0
+        self.tail = 1
         self.size = block.count = count
         self.text_bytes = size
         return 0
@@ -103,7 +110,8 @@ cdef class Blocks(Collection):
             size = block.end - block.start
             copied = self._new_block(number - other.head, size, False)
             memcpy(copied.text, block.text + block.start, size)
-            copied.end, copied.count = size, block.count
+            copied.end = size
+            copied.count = block.count
             self.size += block.count
             self.text_bytes += size
         return 0
@@ -133,7 +141,9 @@ cdef class Blocks(Collection):
 
     cdef int64_t _insert_row_gap(self, int64_t before) except -1:
         """Open a gap in the row after `before` blocks, and return its index."""
-        cdef int64_t count = self.tail - self.head, row_capacity = self.row_capacity, start
+        cdef int64_t count = self.tail - self.head
+        cdef int64_t row_capacity = self.row_capacity
+        cdef int64_t start
         cdef bint is_near_head = 2 * before < count
         cdef Block *blocks = self.blocks
         if self.head == 0 if is_near_head else self.tail == row_capacity:
@@ -147,8 +157,10 @@ cdef class Blocks(Collection):
             if blocks != self.blocks:
                 self._free_row()
                 self.used_bytes += allocation_size(row_capacity * sizeof(Block))
-            self.blocks, self.row_capacity = blocks, row_capacity
-            self.head, self.tail = start, start + count
+            self.blocks = blocks
+            self.row_capacity = row_capacity
+            self.head = start
+            self.tail = start + count
         if is_near_head:
             memmove(&blocks[self.head - 1], &blocks[self.head], before * sizeof(Block))
             self.head -= 1
@@ -175,7 +187,9 @@ cdef class Blocks(Collection):
         except MemoryError:
             deallocate(text)
             raise
-        block.text, block.capacity, block.count = text, capacity, 0
+        block.text = text
+        block.capacity = capacity
+        block.count = 0
         block.start = block.end = capacity if at_head else 0
         self.used_bytes += allocation_size(capacity)
         self.last.number = -1
@@ -215,39 +229,50 @@ cdef class Blocks(Collection):
             if block.capacity:
                 self.used_bytes -= allocation_size(block.capacity)
                 deallocate(block.text)
-        block.text, block.capacity = text, capacity
-        block.start, block.end = start, start + used
+        block.text = text
+        block.capacity = capacity
+        block.start = start
+        block.end = start + used
         return 0
 
     cdef int _split(self, int64_t number) except -1:
         """Split a block of several elements in two."""
         cdef Block *left = &self.blocks[number]
         cdef Block *right
-        cdef int64_t at = left.start, half = (left.start + left.end) // 2, element_index = 0
+        cdef int64_t at = left.start
+        cdef int64_t half = (left.start + left.end) // 2
+        cdef int64_t element_index = 0
         while not element_index or (at < half and element_index < left.count - 1):
             at += element_size_at(left.text + at)
             element_index += 1
         right = self._new_block(number + 1 - self.head, max(BLOCK_BYTES, left.end - at), False)
         left = right - 1
-        right.end, right.count = left.end - at, left.count - element_index
+        right.end = left.end - at
+        right.count = left.count - element_index
         memcpy(right.text, left.text + at, right.end)
-        left.end, left.count = at, element_index
+        left.end = at
+        left.count = element_index
         return 0
 
     cdef int _join(self, int64_t number) noexcept:
         """Merge a block with the next one if both are small. `self.last` remains valid."""
         cdef Block *left = &self.blocks[number]
         cdef Block *right = left + 1
-        cdef int64_t used = left.end - left.start, more = right.end - right.start, head = self.head
+        cdef int64_t used = left.end - left.start
+        cdef int64_t more = right.end - right.start
+        cdef int64_t head = self.head
         cdef ElementLocation last = self.last
         if used + more > min(left.capacity, BLOCK_BYTES // 2):
             return 0
         memmove(left.text, left.text + left.start, used)
         memcpy(left.text + used, right.text + right.start, more)
         if last.number == number + 1:
-            last.number, last.first = number, last.first - left.count
-            last.element_index, last.offset = last.element_index + left.count, last.offset + used
-        left.start, left.end = 0, used + more
+            last.number = number
+            last.first = last.first - left.count
+            last.offset = last.offset + used
+            last.element_index = last.element_index + left.count
+        left.start = 0
+        left.end = used + more
         left.count += right.count
         self.size += right.count
         self.text_bytes += more
@@ -264,13 +289,16 @@ cdef class Blocks(Collection):
         cdef ElementLocation *location = &self.last
         cdef Block *block
         cdef const char *text
-        cdef int64_t first = location.first, element_index = location.element_index
+        cdef int64_t first = location.first
+        cdef int64_t element_index = location.element_index
         cdef int64_t offset = location.offset
         if location.number < 0 or abs(index - first - element_index) > min(
                 index, self.size - index):
-            location.number, first = self.head, 0
+            location.number = self.head
+            first = 0
             if self.size - index < index:
-                location.number, first = self.tail, self.size
+                location.number = self.tail
+                first = self.size
             element_index = -1
         block = &self.blocks[location.number]
         if not first <= index < first + block.count:
@@ -284,9 +312,11 @@ cdef class Blocks(Collection):
             location.number = block - self.blocks
         index -= first
         if element_index < 0 or abs(index - element_index) > min(index, block.count - index):
-            element_index = offset = 0
+            element_index = 0
+            offset = 0
             if index > block.count // 2:
-                element_index, offset = block.count, block.end - block.start
+                element_index = block.count
+                offset = block.end - block.start
         text = block.text + block.start
         while element_index < index:
             offset += element_size_at(text + offset)
@@ -294,7 +324,9 @@ cdef class Blocks(Collection):
         while element_index > index:
             offset -= element_size_before(text + offset)
             element_index -= 1
-        location.first, location.element_index, location.offset = first, element_index, offset
+        location.first = first
+        location.element_index = element_index
+        location.offset = offset
         return location
 
     @cython.final
@@ -305,7 +337,8 @@ cdef class Blocks(Collection):
 
     cdef int _add(self, int64_t size, bint at_head) except -1:
         """Add the element in `ELEMENT` at the head or tail."""
-        cdef int64_t count = self.tail - self.head, used
+        cdef int64_t count = self.tail - self.head
+        cdef int64_t used
         cdef Block *block = &self.blocks[self.head if at_head else self.tail - 1]
         if not count:
             block = self._new_block(0, self._capacity_for(size), at_head)
@@ -360,7 +393,8 @@ cdef class Blocks(Collection):
     cdef int remove_at(self, int64_t index) except -1:
         """Remove an element, leaving `self.last` at the next one."""
         cdef ElementLocation *location = self._find(index)
-        cdef int64_t number = location.number, size
+        cdef int64_t number = location.number
+        cdef int64_t size
         cdef Block *block = &self.blocks[number]
         cdef char *at
         if block.count == 1:
@@ -402,7 +436,8 @@ cdef class Blocks(Collection):
 
     cdef int remove_head_or_tail(self, bint at_head) noexcept:
         """Remove the first or the last element."""
-        cdef int64_t number = self.head if at_head else self.tail - 1, size
+        cdef int64_t number = self.head if at_head else self.tail - 1
+        cdef int64_t size
         cdef Block *block = &self.blocks[number]
         if block.count == 1:
             self._free(number, number + 1)
@@ -433,7 +468,8 @@ cdef class Blocks(Collection):
             if location.element_index:
                 self.size -= block.count - location.element_index
                 self.text_bytes -= block.end - block.start - location.offset
-                block.count, block.end = location.element_index, block.start + location.offset
+                block.count = location.element_index
+                block.end = block.start + location.offset
         if start > 0:
             location = self._find(start)
             block = &self.blocks[location.number]
@@ -455,7 +491,9 @@ cdef class Blocks(Collection):
 
         At most `max_count` elements are compared, moving toward the head if `is_reversed` is set.
         """
-        cdef int64_t size = encode_list_element(element), step = 0, element_index
+        cdef int64_t size = encode_list_element(element)
+        cdef int64_t step = 0
+        cdef int64_t element_index
         cdef char last = ELEMENT.at[size - 2]
         cdef ElementLocation *location
         cdef Block *block
@@ -465,11 +503,13 @@ cdef class Blocks(Collection):
             location = self._find(index)
             block = &self.blocks[location.number]
             start = block.text + block.start
-            at, element_index = start + location.offset, location.element_index
+            at = start + location.offset
+            element_index = location.element_index
             while True:
                 step = element_size_at(at)
                 if step == size and at[size - 2] == last and not memcmp(at, ELEMENT.at, size):
-                    location.element_index, location.offset = element_index, at - start
+                    location.element_index = element_index
+                    location.offset = at - start
                     return location.first + element_index
                 max_count -= 1
                 if not max_count or element_index == (0 if is_reversed else block.count - 1):

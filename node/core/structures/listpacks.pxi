@@ -54,7 +54,8 @@ cdef inline int64_t element_size_before(const char *end) noexcept:
 
 cdef int64_t validated_element_size(const char *at, const char *end) noexcept:
     """Validate an element of an untrusted listpack. Return its size, or 0 if it is corrupt."""
-    cdef int64_t size, width = 1
+    cdef int64_t size
+    cdef int64_t width = 1
     cdef char length[5]
     if end - at < 2 or <unsigned char>at[0] > LONGEST_NUMBER:
         return 0
@@ -95,12 +96,15 @@ cdef Slice text_of(const char *at) noexcept:
         text.size = format_digits(DIGITS + sizeof(DIGITS), number_of(at))
         text.at = DIGITS + sizeof(DIGITS) - text.size
     elif head[0] < SHORT_NUMBER:
-        text.at, text.size = at + 1, head[0] & 63
+        text.at = at + 1
+        text.size = head[0] & 63
     elif head[0] < LONG_TEXT:
-        text.at, text.size = at + 2, <size_t>(head[0] & 15) << 8 | head[1]
+        text.at = at + 2
+        text.size = <size_t>(head[0] & 15) << 8 | head[1]
     else:
         memcpy(&size, at + 1, 4)
-        text.at, text.size = at + 5, size
+        text.at = at + 5
+        text.size = size
     return text
 
 
@@ -112,7 +116,8 @@ cdef bint find_elements(bytes data, Slice *elements) noexcept:
     if size < LISTPACK_EXTRA or <unsigned char>at[size - 1] != LISTPACK_END:
         return False
     memcpy(&known_size, at, 4)
-    elements.at, elements.size = at + LISTPACK_HEADER, size - LISTPACK_EXTRA
+    elements.at = at + LISTPACK_HEADER
+    elements.size = size - LISTPACK_EXTRA
     return known_size == size
 
 
@@ -131,7 +136,8 @@ def decode_listpack(bytes data not None):
     cdef list found = []
     if not find_elements(data, &elements):
         return None
-    at, end = elements.at, elements.at + elements.size
+    at = elements.at
+    end = elements.at + elements.size
     while at < end:
         size = validated_element_size(at, end)
         if not size:
@@ -150,7 +156,8 @@ def decode_listpack(bytes data not None):
 
 cdef inline int write_backlen(uint64_t length, char *text) noexcept:
     """Write an element's trailing length field, and return the size of that field."""
-    cdef int size = 1, index
+    cdef int size = 1
+    cdef int index
     # As in Redis, the limit is one less than the largest value that would fit.
     while size < 5 and length >= (<uint64_t>1 << 7 * size) - (size > 1):
         size += 1
@@ -162,20 +169,25 @@ cdef inline int write_backlen(uint64_t length, char *text) noexcept:
 
 cdef inline int add_integer(Buffer *buffer, int64_t number) except -1:
     """Append an integer element."""
-    cdef int width = 2, size
+    cdef int width = 2
+    cdef int size
     cdef char *head
     if buffer.capacity - buffer.size < 16:
         reserve(buffer, 16)
     head = buffer.at + buffer.size
     if 0 <= number < 128:
-        head[0], size = <char>number, 1
+        head[0] = <char>number
+        size = 1
     elif -4096 <= number < 4096:
-        head[0], head[1], size = <char>(0xC0 | number >> 8 & 31), <char>(number & 255), 2
+        head[0] = <char>(0xC0 | number >> 8 & 31)
+        head[1] = <char>(number & 255)
+        size = 2
     else:
         while (width < 8 and not
                 -(<int64_t>1 << 8 * width - 1) <= number < <int64_t>1 << 8 * width - 1):
             width = width + 1 if width < 4 else 8
-        head[0], size = <char>(0xF4 if width == 8 else 0xEF + width), width + 1
+        head[0] = <char>(0xF4 if width == 8 else 0xEF + width)
+        size = width + 1
         memcpy(head + 1, &number, width)
     head[size] = <char>size
     buffer.size += size + 1
@@ -194,9 +206,12 @@ cdef int add_element(Buffer *buffer, const char *at, size_t size) except -1:
     if size < 64:
         head[0] = <char>(0x80 | size)
     elif size < 4096:
-        head[0], head[1], head_size = <char>(0xE0 | size >> 8), <char>(size & 255), 2
+        head[0] = <char>(0xE0 | size >> 8)
+        head[1] = <char>(size & 255)
+        head_size = 2
     else:
-        head[0], head_size = <char>0xF0, 5
+        head[0] = <char>0xF0
+        head_size = 5
         memcpy(head + 1, &size, 4)
     memcpy(head + head_size, at, size)
     size += head_size

@@ -43,4 +43,5 @@ cdef extern from *:
     void *(*allocate_object)(size_t size) noexcept
     void (*deallocate_object)(void *at) noexcept
 
-allocate_object, deallocate_object = allocate_zeros, deallocate
+allocate_object = allocate_zeros
+deallocate_object = deallocate

@@ -134,13 +134,16 @@ cdef inline Slice read_stored_string(const char *at) noexcept:
     cdef Slice text
     cdef uint16_t size
     cdef LongString *long_string
-    text.at, text.size = at + 1, <uint8_t>at[0]
+    text.at = at + 1
+    text.size = <uint8_t>at[0]
     if text.size == WIDE_LENGTH:
         memcpy(&size, at + 1, 2)
-        text.at, text.size = at + 3, size
+        text.at = at + 3
+        text.size = size
     elif text.size > WIDE_LENGTH:
         memcpy(&long_string, at + 1, 8)
-        text.at, text.size = <char *>(long_string + 1), long_string.size
+        text.at = <char *>(long_string + 1)
+        text.size = long_string.size
     return text
 
 
@@ -188,7 +191,8 @@ cdef const char *find_record(Bucket *bucket, Slice *text, bint has_value) noexce
     cdef const char *end = bucket.at + bucket.size
     cdef size_t size = text.size
     cdef Slice found
-    cdef uint32_t last = 0, other = 0
+    cdef uint32_t last = 0
+    cdef uint32_t other = 0
     if 4 <= size < WIDE_LENGTH:
         memcpy(&last, text.at + size - 4, 4)  # Similar names usually differ at the end.
         while at < end:

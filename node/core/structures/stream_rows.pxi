@@ -52,7 +52,9 @@ cdef void *resize(void *at, size_t before, size_t size, int64_t *used_bytes) exc
 cdef uint32_t count_blocks_up_to(BlockArray *row, StreamId entry_id) noexcept:
     """Return the number of blocks whose first ID is at most `entry_id`."""
     cdef IdBlock *blocks = row.blocks + row.start
-    cdef uint32_t lo = 0, hi = row.count, middle
+    cdef uint32_t lo = 0
+    cdef uint32_t hi = row.count
+    cdef uint32_t middle
     if hi and blocks[hi - 1].first <= entry_id:
         return hi
     while lo < hi:
@@ -80,7 +82,8 @@ cdef IdBlock *insert_block(
                 row.blocks, row.capacity * sizeof(IdBlock), more * sizeof(IdBlock), used_bytes)
             row.capacity = more
     memset(&block, 0, sizeof(IdBlock))
-    block.first, block.capacity = first, <uint32_t>capacity
+    block.first = first
+    block.capacity = <uint32_t>capacity
     block.at = <char *>resize(NULL, 0, capacity, used_bytes)
     memmove(block_at(row, index + 1), block_at(row, index), (row.count - index) * sizeof(IdBlock))
     row.count += 1
@@ -90,7 +93,8 @@ cdef IdBlock *insert_block(
 
 cdef int remove_blocks(
         BlockArray *row, uint32_t index, uint32_t count, int64_t *used_bytes) noexcept:
-    cdef uint32_t number, behind = row.count - index - count
+    cdef uint32_t number
+    cdef uint32_t behind = row.count - index - count
     for number in range(index, index + count):
         used_bytes[0] -= allocation_size(block_at(row, number).capacity)
         deallocate(block_at(row, number).at)
@@ -126,7 +130,9 @@ cdef void move_row(BlockArray *row, DefragCursor *cursor) noexcept:
 
 cdef uint32_t count_records_below(IdBlock *block, StreamId entry_id, size_t width) noexcept:
     """Return the number of records in a block whose ID is less than `entry_id`."""
-    cdef uint32_t lo = 0, hi = block.count, middle
+    cdef uint32_t lo = 0
+    cdef uint32_t hi = block.count
+    cdef uint32_t middle
     while lo < hi:
         middle = (lo + hi) // 2
         if (<StreamId *>(block.at + middle * width))[0] < entry_id:
@@ -178,7 +184,8 @@ cdef char *insert_record(
             memcpy(other.at, block.at + half * width, other.count * width)
             block.count = half
         if index > half or half == BLOCK_RECORDS:
-            block, index = other, index - half
+            block = other
+            index = index - half
     elif block.count * width == block.capacity:
         capacity = 2 * block.capacity
         block.at = <char *>resize(block.at, block.capacity, capacity, used_bytes)
@@ -207,5 +214,6 @@ cdef int remove_record(
         at = <char *>reallocate(block.at, block.capacity // 2)
         if at != NULL:
             used_bytes[0] -= allocation_size(block.capacity) - allocation_size(block.capacity // 2)
-            block.at, block.capacity = at, block.capacity // 2
+            block.capacity = block.capacity // 2
+            block.at = at
     return 0

@@ -112,7 +112,9 @@ cdef inline bint is_before(const char *block, int index, Boundary *edge) noexcep
 
 cdef int count_before(const char *block, Boundary *edge) noexcept:
     """Return the number of members that sort before an edge."""
-    cdef int lo = 0, hi = member_count_of(block), middle
+    cdef int lo = 0
+    cdef int hi = member_count_of(block)
+    cdef int middle
     while lo < hi:
         middle = (lo + hi) // 2
         if is_before(block, middle, edge):
@@ -140,7 +142,8 @@ cdef int index_in(const char *block, Slice *text, unsigned char tag) noexcept:
 
 
 cdef void init_block(char *block, int capacity) noexcept:
-    block[0], block[1] = 0, <char>capacity
+    block[0] = 0
+    block[1] = <char>capacity
 
 
 cdef void append_members(char *block, const char *other, int start, int stop) noexcept:
@@ -160,7 +163,9 @@ cdef void append_members(char *block, const char *other, int start, int stop) no
 cdef void insert_member(char *block, int index, double score, unsigned char tag, const char *text,
                         int size, int flag) noexcept:
     """Insert a member whose string occupies `size` bytes. The block must have room."""
-    cdef int count = member_count_of(block), start = string_offset_in(block, index), other
+    cdef int count = member_count_of(block)
+    cdef int start = string_offset_in(block, index)
+    cdef int other
     cdef char *target = texts_in(block) + start
     memmove(target + size, target, string_offset_in(block, count) - start)
     memcpy(target, text, size)

@@ -60,9 +60,15 @@ cdef class BlockList(Collection):
         self._free_all()
 
     cdef void _init_empty(self) noexcept:
-        self.single.at, self.single.capacity = <char *>NO_MEMBERS, 0
-        self.blocks, self.block_count, self.block_capacity, self.free_number = &self.single, 1, 1, 0
-        self.size, self.long_string_count, self.used_bytes = 0, 0, ZSET_BYTES
+        self.single.at = <char *>NO_MEMBERS
+        self.single.capacity = 0
+        self.blocks = &self.single
+        self.block_count = 1
+        self.block_capacity = 1
+        self.free_number = 0
+        self.size = 0
+        self.long_string_count = 0
+        self.used_bytes = ZSET_BYTES
 
     def estimate_bytes(self, samples):
         """Return the memory usage. A small set is stored inline and has no object overhead."""
@@ -98,7 +104,9 @@ cdef class BlockList(Collection):
         for group in range(self.group_count):
             deallocate(self.groups[group])
         deallocate(self.groups)
-        self.groups, self.group_count, self.group_capacity = NULL, 0, 0
+        self.groups = NULL
+        self.group_count = 0
+        self.group_capacity = 0
         free_index(&self.index, &self.used_bytes)
         if self.blocks != &self.single:
             deallocate(self.blocks)
@@ -115,9 +123,13 @@ cdef class BlockList(Collection):
     cdef MemberLocation _seek_block(self, Boundary *edge) noexcept:
         """Return the last block that starts before an edge."""
         cdef MemberLocation location
-        cdef int32_t lo = 0, hi = self.group_count, middle
+        cdef int32_t lo = 0
+        cdef int32_t hi = self.group_count
+        cdef int32_t middle
         cdef BlockGroup *group
-        location.group = location.slot = location.number = 0
+        location.group = 0
+        location.slot = 0
+        location.number = 0
         if hi:
             while hi - lo > 1:
                 middle = (lo + hi) // 2
@@ -126,14 +138,17 @@ cdef class BlockList(Collection):
                 else:
                     hi = middle
             group = self.groups[lo]
-            location.group, lo, hi = lo, 0, group.count
+            location.group = lo
+            lo = 0
+            hi = group.count
             while hi - lo > 1:
                 middle = (lo + hi) // 2
                 if self._begins_before(group, middle, edge):
                     lo = middle
                 else:
                     hi = middle
-            location.slot, location.number = lo, group.numbers[lo]
+            location.slot = lo
+            location.number = group.numbers[lo]
         return location
 
     cdef MemberLocation _seek(self, Boundary *edge) noexcept:
@@ -163,7 +178,9 @@ cdef class BlockList(Collection):
         """Return the location of the member with the given rank, which must exist."""
         cdef MemberLocation location
         cdef BlockGroup *group
-        location.group = location.slot = location.number = 0
+        location.group = 0
+        location.slot = 0
+        location.number = 0
         if self.group_count:
             while rank >= self.groups[location.group].total:
                 rank -= self.groups[location.group].total
@@ -215,7 +232,8 @@ cdef class BlockList(Collection):
         append_members(copy, source, start, stop)
         self._free_block(block)
         self.used_bytes += allocation_size(size)
-        block.at, block.capacity = copy, <uint32_t>size
+        block.at = copy
+        block.capacity = <uint32_t>size
         return 0
 
     cdef int _trim(self, uint32_t number) except -1:
@@ -353,7 +371,8 @@ cdef class BlockList(Collection):
             count = member_count_of(at)
             if count:
                 other._fill(number, at, 0, count, count, string_offset_in(at, count))
-        other.size, other.long_string_count = self.size, self.long_string_count
+        other.size = self.size
+        other.long_string_count = self.long_string_count
         for number in range(self.block_count if self.long_string_count else 0):
             is_complete = other._copy_texts(other.blocks[number].at) and is_complete
         if not is_complete:
@@ -393,11 +412,15 @@ cdef class BlockList(Collection):
             raise MemoryError
         for number in range(self.block_count):
             blocks[number] = self.blocks[number]
-            blocks[number].at, blocks[number].capacity = <char *>NO_MEMBERS, 0
-        other.blocks, other.block_count = blocks, self.block_count
-        other.block_capacity, other.free_number = self.block_capacity, self.free_number
-        other.groups, other.group_count, other.group_capacity = (
-            groups, self.group_count, self.group_capacity)
+            blocks[number].at = <char *>NO_MEMBERS
+            blocks[number].capacity = 0
+        other.blocks = blocks
+        other.block_count = self.block_count
+        other.block_capacity = self.block_capacity
+        other.free_number = self.free_number
+        other.groups = groups
+        other.group_count = self.group_count
+        other.group_capacity = self.group_capacity
         other.used_bytes += (allocation_size(self.block_capacity * sizeof(RankedBlock))
                              + allocation_size(self.group_capacity * sizeof(BlockGroup *))
                              + self.group_count * allocation_size(sizeof(BlockGroup)))
@@ -415,7 +438,8 @@ cdef class BlockList(Collection):
         cdef BlockGroup *group = self.groups[location.group]
         cdef BlockGroup *more
         cdef BlockGroup **groups
-        cdef int32_t half = GROUP_MAX // 2, slot
+        cdef int32_t half = GROUP_MAX // 2
+        cdef int32_t slot
         cdef int32_t capacity = self.group_capacity + self.group_capacity // 2
         if group.count < GROUP_MAX:
             return 0
@@ -425,7 +449,8 @@ cdef class BlockList(Collection):
                 raise MemoryError
             self.used_bytes += (allocation_size(capacity * sizeof(BlockGroup *))
                                 - allocation_size(self.group_capacity * sizeof(BlockGroup *)))
-            self.groups, self.group_capacity = groups, capacity
+            self.groups = groups
+            self.group_capacity = capacity
         more = <BlockGroup *>allocate(sizeof(BlockGroup))
         if more == NULL:
             raise MemoryError
@@ -443,7 +468,8 @@ cdef class BlockList(Collection):
         self.groups[slot] = more
         self.group_count += 1
         if location.slot >= half:
-            location.group, location.slot = slot, location.slot - half
+            location.slot = location.slot - half
+            location.group = slot
         return 0
 
     cdef void _add_slot(self, BlockGroup *group, int32_t slot, uint32_t number) noexcept:
@@ -498,9 +524,11 @@ cdef class BlockList(Collection):
                 raise MemoryError
             self.used_bytes += (allocation_size(capacity * sizeof(RankedBlock))
                                 - allocation_size(self.block_capacity * sizeof(RankedBlock)))
-            self.blocks, self.block_capacity = blocks, capacity
+            self.blocks = blocks
+            self.block_capacity = capacity
         number = self.block_count
-        self.blocks[number].at, self.blocks[number].capacity = <char *>NO_MEMBERS, 0
+        self.blocks[number].at = <char *>NO_MEMBERS
+        self.blocks[number].capacity = 0
         self.block_count += 1
         return number
 

@@ -69,7 +69,8 @@ cdef inline size_t table_bytes(uint32_t capacity) noexcept:
 cdef MemberTable *new_table(uint32_t capacity, uint32_t depth) noexcept:
     cdef MemberTable *table = <MemberTable *>allocate_zeros(table_bytes(capacity))
     if table != NULL:
-        table.capacity, table.depth = capacity, depth
+        table.capacity = capacity
+        table.depth = depth
     return table
 
 
@@ -117,14 +118,16 @@ cdef void set_tables(
         MemberIndex *index, uint64_t first, uint64_t count, MemberTable *table) noexcept:
     cdef uint64_t number
     for number in range(first, first + count):
-        index.tables[number].table, index.tables[number].capacity = table, table.capacity
+        index.tables[number].table = table
+        index.tables[number].capacity = table.capacity
 
 
 cdef int enlarge_table(MemberIndex *index, uint64_t index_word, int64_t *used_bytes) except -1:
     cdef MemberTable *old = table_for(index, index_word)
     cdef MemberTable *table = new_table(old.capacity + old.capacity // 4 + 8, old.depth)
     cdef uint64_t *index_words = words_in(old)
-    cdef uint32_t position, shift = index.depth - old.depth
+    cdef uint32_t position
+    cdef uint32_t shift = index.depth - old.depth
     if table == NULL:
         raise MemoryError
     for position in range(old.capacity):
@@ -138,7 +141,8 @@ cdef int enlarge_table(MemberIndex *index, uint64_t index_word, int64_t *used_by
 
 
 cdef int double_tables(MemberIndex *index, int64_t *used_bytes) except -1:
-    cdef uint64_t count = <uint64_t>1 << index.depth, number
+    cdef uint64_t count = <uint64_t>1 << index.depth
+    cdef uint64_t number
     cdef DirectoryEntry *tables = <DirectoryEntry *>allocate(2 * count * sizeof(DirectoryEntry))
     if tables == NULL:
         raise MemoryError
@@ -158,11 +162,13 @@ cdef int split_table(MemberIndex *index, uint64_t index_word, int64_t *used_byte
     cdef MemberTable *halves[2]
     cdef uint32_t counts[2]
     cdef uint64_t *index_words = words_in(old)
-    cdef uint32_t position, shift = 63 - old.depth
+    cdef uint32_t position
+    cdef uint32_t shift = 63 - old.depth
     cdef uint64_t first
     if old.depth == index.depth:
         double_tables(index, used_bytes)
-    counts[0] = counts[1] = 0
+    counts[0] = 0
+    counts[1] = 0
     for position in range(old.capacity):
         counts[index_words[position] >> shift & 1] += index_words[position] != 0
     for position in range(2):
@@ -211,11 +217,14 @@ cdef void free_index(MemberIndex *index, int64_t *used_bytes) noexcept:
         deallocate(table)
     used_bytes[0] -= allocation_size(sizeof(DirectoryEntry) << index.depth)
     deallocate(index.tables)
-    index.tables, index.depth = NULL, 0
+    index.tables = NULL
+    index.depth = 0
 
 
 cdef void move_index(MemberIndex *index, DefragCursor *cursor) noexcept:
-    cdef uint64_t count = <uint64_t>1 << index.depth, number, shared
+    cdef uint64_t count = <uint64_t>1 << index.depth
+    cdef uint64_t number
+    cdef uint64_t shared
     cdef MemberTable *table
     index.tables = <DirectoryEntry *>relocated(index.tables, cursor)
     for number in range(resume_index(cursor, count), count):
@@ -230,7 +239,8 @@ cdef void move_index(MemberIndex *index, DefragCursor *cursor) noexcept:
 cdef int init_index(MemberIndex *index, int64_t *used_bytes) except -1:
     """Initialize an empty index."""
     cdef MemberTable *table = new_table(2 * TABLE_WORDS, 0)
-    index.tables, index.depth = <DirectoryEntry *>allocate(sizeof(DirectoryEntry)), 0
+    index.tables = <DirectoryEntry *>allocate(sizeof(DirectoryEntry))
+    index.depth = 0
     if index.tables == NULL or table == NULL:
         deallocate(index.tables)
         deallocate(table)
@@ -244,7 +254,8 @@ cdef int init_index(MemberIndex *index, int64_t *used_bytes) except -1:
 
 cdef int copy_index(MemberIndex *index, MemberIndex *copy, int64_t *used_bytes) except -1:
     """Copy an index into `copy`, which must not have any tables yet."""
-    cdef uint64_t number = 0, count
+    cdef uint64_t number = 0
+    cdef uint64_t count
     cdef MemberTable *table
     cdef MemberTable *other
     copy.tables = <DirectoryEntry *>allocate(sizeof(DirectoryEntry) << index.depth)
@@ -253,7 +264,8 @@ cdef int copy_index(MemberIndex *index, MemberIndex *copy, int64_t *used_bytes) 
     used_bytes[0] += allocation_size(sizeof(DirectoryEntry) << index.depth)
     copy.depth = index.depth
     while number < <uint64_t>1 << index.depth:
-        table, count = index.tables[number].table, 1
+        table = index.tables[number].table
+        count = 1
         count <<= index.depth - table.depth
         other = <MemberTable *>allocate(table_bytes(table.capacity))
         if other == NULL:

@@ -29,8 +29,8 @@ cdef class ScoreOrder(BlockList):
             return index_in(self.single.at, text, <unsigned char>hash)
         index_word = word_for(text, hash)
         directory_entry = directory_entry_for(&self.index, index_word)
-        index_words, position = words_in(directory_entry.table), home_in(
-            directory_entry.capacity, index_word)
+        index_words = words_in(directory_entry.table)
+        position = home_in(directory_entry.capacity, index_word)
         while index_words[position]:
             if not (index_words[position] ^ index_word) >> NUMBER_BITS:
                 number[0] = <uint32_t>(index_words[position] & NUMBER_MASK) - 1
@@ -42,13 +42,17 @@ cdef class ScoreOrder(BlockList):
 
     cdef int _put(self, Slice *text, double score) except -1:
         """Set a member's score. Return 2 if it was added, 1 if updated, and 0 if unchanged."""
-        cdef uint64_t hash = member_hash(text), index_word = 0
+        cdef uint64_t hash = member_hash(text)
+        cdef uint64_t index_word = 0
         cdef uint32_t number
         cdef int index = self._find(text, hash, &number)
         cdef Boundary edge
         cdef MemberLocation location
         cdef Slice kept = text[0]
-        edge.score, edge.text, edge.is_after, edge.ignores_scores = score, text, False, False
+        edge.score = score
+        edge.text = text
+        edge.is_after = False
+        edge.ignores_scores = False
         if index >= 0:
             if score == score_in(self.blocks[number].at, index):
                 return 0
@@ -80,10 +84,12 @@ cdef class ScoreOrder(BlockList):
         self.size = start = size
         if start < count:
             self._convert_to_multi_block()
-        last.group = last.slot = 0
+        last.group = 0
+        last.slot = 0
         while start < count:
             self._make_slot(&last)
-            number, size = self._new_number(), min(count - start, BLOCK_SPLIT_SIZE)
+            number = self._new_number()
+            size = min(count - start, BLOCK_SPLIT_SIZE)
             self._fill_with(number, &members[start], size)
             last.slot += 1
             self._add_slot(self.groups[last.group], last.slot, number)
@@ -160,11 +166,18 @@ cdef class ScoreOrder(BlockList):
             deallocate(group)
             free_index(&self.index, &self.used_bytes)
             raise MemoryError
-        blocks[0], groups[0] = self.single, group
-        self.blocks, self.block_capacity, self.groups, self.group_capacity = blocks, 4, groups, 4
+        blocks[0] = self.single
+        groups[0] = group
+        self.blocks = blocks
+        self.block_capacity = 4
+        self.groups = groups
+        self.group_capacity = 4
         self.used_bytes += self._multi_block_overhead()
-        self.group_count = group.count = 1
-        group.total, group.sizes[0], group.numbers[0] = self.size, <unsigned char>self.size, 0
+        self.group_count = 1
+        group.count = 1
+        group.total = self.size
+        group.sizes[0] = <unsigned char>self.size
+        group.numbers[0] = 0
         group.min_scores[0] = score_in(blocks[0].at, 0)
         for index in range(self.size):
             self._update_index(0, index, 0, 1)
@@ -195,7 +208,8 @@ cdef class ScoreOrder(BlockList):
         cdef uint32_t number
         cdef int count = member_count_of(
             self.blocks[location.number].at), start = count // 2, stop = count
-        cdef int index, after = 1
+        cdef int index
+        cdef int after = 1
         cdef const char *block
         if not self.group_count:
             self._copy_if_borrowed()
@@ -205,7 +219,9 @@ cdef class ScoreOrder(BlockList):
             # Split unevenly so that ascending or descending inserts leave full blocks behind.
             start = count - 1
         elif location.index == 0:
-            start, stop, after = 0, 1, 0
+            start = 0
+            stop = 1
+            after = 0
         self._make_slot(location)
         number = self._new_number()
         block = self.blocks[location.number].at
@@ -227,10 +243,12 @@ cdef class ScoreOrder(BlockList):
 
     cdef bint _remove_member(self, Slice *text) except -1:
         """Remove a member and return whether it existed."""
-        cdef uint64_t hash = member_hash(text), index_word
+        cdef uint64_t hash = member_hash(text)
+        cdef uint64_t index_word
         cdef Boundary edge
         cdef MemberLocation location
-        location.group = location.slot = 0
+        location.group = 0
+        location.slot = 0
         location.index = self._find(text, hash, &location.number)
         if location.index < 0:
             return False
@@ -238,8 +256,10 @@ cdef class ScoreOrder(BlockList):
         if self.group_count:
             index_word = word_for(text, hash)
             remove_word(table_for(&self.index, index_word), index_word | location.number + 1)
-            edge.score, edge.text, edge.is_after, edge.ignores_scores = (
-                self._score(&location), text, False, False)
+            edge.score = self._score(&location)
+            edge.text = text
+            edge.is_after = False
+            edge.ignores_scores = False
             location = self._locate(&edge, location.index)
         if self.long_string_count:
             self._free_texts(self.blocks[location.number].at, location.index, location.index + 1)
@@ -290,7 +310,8 @@ cdef class ScoreOrder(BlockList):
     cdef void _join(self, MemberLocation *location) noexcept:
         """Merge a small block with a neighbor."""
         cdef BlockGroup *group = self.groups[location.group]
-        cdef int32_t slot = location.slot, size = group.sizes[slot]
+        cdef int32_t slot = location.slot
+        cdef int32_t size = group.sizes[slot]
         if size < BLOCK_MIN:
             if slot + 1 < group.count and size + group.sizes[slot + 1] <= MERGED_BLOCK_MAX:
                 self._merge_next_block(location.group, slot)
@@ -303,10 +324,13 @@ cdef class ScoreOrder(BlockList):
     cdef void _merge_next_block(self, int32_t group_index, int32_t slot) noexcept:
         """Merge the group's next block into this one, unless allocation fails."""
         cdef BlockGroup *group = self.groups[group_index]
-        cdef uint32_t number = group.numbers[slot], other = group.numbers[slot + 1]
+        cdef uint32_t number = group.numbers[slot]
+        cdef uint32_t other = group.numbers[slot + 1]
         cdef const char *block = self.blocks[number].at
         cdef const char *more = self.blocks[other].at
-        cdef int count = member_count_of(block), added = member_count_of(more), index
+        cdef int count = member_count_of(block)
+        cdef int added = member_count_of(more)
+        cdef int index
         try:
             self._fill(number, block, 0, count, count + added,
                        string_offset_in(block, count) + string_offset_in(more, added))
@@ -326,5 +350,10 @@ cdef class ScoreOrder(BlockList):
         deallocate(self.groups)
         deallocate(self.blocks)
         free_index(&self.index, &self.used_bytes)
-        self.groups, self.group_count, self.group_capacity = NULL, 0, 0
-        self.blocks, self.block_count, self.block_capacity, self.free_number = &self.single, 1, 1, 0
+        self.groups = NULL
+        self.group_count = 0
+        self.group_capacity = 0
+        self.blocks = &self.single
+        self.block_count = 1
+        self.block_capacity = 1
+        self.free_number = 0

@@ -28,14 +28,17 @@ cdef WordPair load_last_pair(Slice text, size_t start) noexcept:
 
 cdef int64_t count_set_bits(Slice text) noexcept:
     cdef WordPair pair, sums
-    cdef size_t start = 0, stop, index
+    cdef size_t start = 0
+    cdef size_t stop
+    cdef size_t index
     cdef int64_t count = 0
     while start < text.size:
         # Each byte of `sums` counts the bits at its position, and has room for 31 rounds.
         memset(&sums, 0, 16)
         stop = min(start + 31 * 16, text.size)
         while start < stop:
-            pair, start = load_pair(text, start), start + 16
+            pair = load_pair(text, start)
+            start = start + 16
             pair -= pair >> 1 & 0x5555555555555555ULL
             pair = (pair & 0x3333333333333333ULL) + (pair >> 2 & 0x3333333333333333ULL)
             sums += (pair + (pair >> 4)) & 0x0F0F0F0F0F0F0F0FULL
@@ -62,15 +65,19 @@ cdef Slice slice_of_string(value) except *:
 
 
 def combine_bits(left, right, bint if_left, bint if_both, bint if_right):
-    cdef Slice one = slice_of_string(left), other = slice_of_string(right)
-    cdef size_t start = 0, size = max(one.size, other.size)
+    cdef Slice one = slice_of_string(left)
+    cdef Slice other = slice_of_string(right)
+    cdef size_t start = 0
+    cdef size_t size = max(one.size, other.size)
     cdef bytes result = PyBytes_FromStringAndSize(NULL, size)
     cdef char *to = PyBytes_AS_STRING(result)
-    cdef uint64_t left_mask = -<int64_t>if_left, right_mask = -<int64_t>if_right
+    cdef uint64_t left_mask = -<int64_t>if_left
+    cdef uint64_t right_mask = -<int64_t>if_right
     cdef uint64_t both_mask = -<int64_t>if_both ^ left_mask ^ right_mask
     cdef WordPair a, b, last
     while start < size:
-        a, b = load_pair(one, start), load_pair(other, start)
+        a = load_pair(one, start)
+        b = load_pair(other, start)
         a = a & left_mask ^ b & right_mask ^ a & b & both_mask
         if start + 16 <= size:
             memcpy(to + start, &a, 16)

@@ -124,21 +124,25 @@ cdef class GeoSearch:
         return 0
 
     cdef int end_polygon(self) except -1:
-        self.shape, self.polygon = POLYGON, Polygon(self.corners)
+        self.shape = POLYGON
+        self.polygon = Polygon(self.corners)
         self.middle.longitude, self.middle.latitude = self.polygon.center
         return 0
 
     cdef int run(self, ZSetValue zset) except -1:
         cdef ScoreRange ranges[9]
-        cdef double half_width = self.width * self.unit_meters, half_height = half_width
+        cdef double half_width = self.width * self.unit_meters
+        cdef double half_height = half_width
         cdef double reach = half_width
         cdef int index, count
         if not zset.size:
             return 0
         if self.shape == BOX:
-            half_width, half_height = self.width / 2, self.height / 2
+            half_width = self.width / 2
+            half_height = self.height / 2
             reach = sqrt(half_width * half_width + half_height * half_height) * self.unit_meters
-            half_width, half_height = self.unit_meters * half_width, self.unit_meters * half_height
+            half_width = self.unit_meters * half_width
+            half_height = self.unit_meters * half_height
         elif self.shape == POLYGON:
             half_width = half_height = reach = self.polygon.max_distance_meters()
         count = score_ranges_covering(self.middle, half_width, half_height, reach, ranges)
@@ -159,8 +163,10 @@ cdef class GeoSearch:
         cdef Boundary edge
         cdef MemberLocation location
         cdef double score, meters
-        edge.score, edge.text, edge.is_after, edge.ignores_scores = (
-            scores.min_score, NULL, False, False)
+        edge.score = scores.min_score
+        edge.text = NULL
+        edge.is_after = False
+        edge.ignores_scores = False
         location = zset._seek(&edge)
         if location.index == member_count_of(zset.blocks[location.number].at):
             zset._change_block(&location, 1)
@@ -173,8 +179,8 @@ cdef class GeoSearch:
                 if self.result_count == self.capacity:
                     self._grow()
                 self.found[self.result_count].member = zset._text(&location)
-                self.found[self.result_count].score, self.found[self.result_count].meters = (
-                    score, meters)
+                self.found[self.result_count].score = score
+                self.found[self.result_count].meters = meters
                 self.found[self.result_count].found_order = self.result_count
                 self.result_count += 1
                 if (self.has_any_option and self.result_count == self.limit
@@ -187,7 +193,9 @@ cdef class GeoSearch:
 
     cdef double _distance_inside(self, Position position) noexcept:
         """Return a position's distance from the center, or -1 if it is outside the area."""
-        cdef double radius = self.width * self.unit_meters, up, meters
+        cdef double radius = self.width * self.unit_meters
+        cdef double up
+        cdef double meters
         cdef Position same_latitude
         if self.shape == CIRCLE:
             up = latitude_distance(self.middle.latitude, position.latitude)
@@ -209,12 +217,14 @@ cdef class GeoSearch:
         cdef void *found = realloc(self.found, capacity * sizeof(GeoMatch))
         if found == NULL:
             raise MemoryError
-        self.found, self.capacity = <GeoMatch *>found, capacity
+        self.found = <GeoMatch *>found
+        self.capacity = capacity
         return 0
 
     cdef int _keep_enclosed(self) except -1:
         """Discard the members that are outside the polygon."""
-        cdef int64_t index, size = 0
+        cdef int64_t index
+        cdef int64_t size = 0
         cdef Position position
         cdef list positions = []
         for index in range(self.result_count):

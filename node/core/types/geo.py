@@ -117,7 +117,8 @@ class Rectangle:
 
     def max_distance_meters(self) -> float:
         """Return the distance from the center to the corners."""
-        half_width, half_height = self.width / 2, self.height / 2
+        half_width = self.width / 2
+        half_height = self.height / 2
         return math.sqrt(half_width * half_width + half_height * half_height) * self.unit_meters
 
     def members_inside(
@@ -133,9 +134,12 @@ class Polygon:
 
     def __init__(self, vertices: Sequence[tuple[float, float]]) -> None:
         # As in Valkey, the center is the mean of the vertices in 3D space.
-        x = y = z = 0.0
+        x = 0.0
+        y = 0.0
+        z = 0.0
         for longitude, latitude in vertices:
-            across, up = longitude * _RADIANS_PER_DEGREE, latitude * _RADIANS_PER_DEGREE
+            across = longitude * _RADIANS_PER_DEGREE
+            up = latitude * _RADIANS_PER_DEGREE
             x += math.cos(up) * math.cos(across)
             y += math.cos(up) * math.sin(across)
             z += math.sin(up)
@@ -185,7 +189,8 @@ class GeoSearch:
         self.center_kind = 0
         #: The shape of the area, or 0 if not set yet. For a circle, `width` is the radius.
         self.shape = 0
-        self.width = self.height = 0.0
+        self.width = 0.0
+        self.height = 0.0
         #: The length of the unit, in meters.
         self.unit_meters = 1.0
         #: The maximum number of results (0 for no limit), and whether any matches are acceptable
@@ -195,7 +200,9 @@ class GeoSearch:
         #: The sort order: 1 for nearest first, -1 for farthest first, 0 for unsorted.
         self.sort_direction = 0
         #: The fields to include in the reply, and whether to store distances instead of positions.
-        self.shows_distance = self.shows_hash = self.shows_coordinates = False
+        self.shows_distance = False
+        self.shows_hash = False
+        self.shows_coordinates = False
         self.stores_distance = False
         self._center = (0.0, 0.0)
         self._polygon_vertices: list[tuple[float, float]] = []
@@ -220,7 +227,8 @@ class GeoSearch:
 
     def end_polygon(self) -> None:
         """Finish the polygon and make it the search area."""
-        self.shape, self._polygon = POLYGON, Polygon(self._polygon_vertices)
+        self.shape = POLYGON
+        self._polygon = Polygon(self._polygon_vertices)
 
     def _area(self) -> "Circle | Rectangle | Polygon":
         if self._polygon is not None:
@@ -243,7 +251,8 @@ class GeoSearch:
                 zset.rank_of_score(min_score, False), zset.rank_of_score(max_score, False)
             )
         ]
-        members, scores = [member for member, _ in pairs], [score for _, score in pairs]
+        members = [member for member, _ in pairs]
+        scores = [score for _, score in pairs]
         found = area.members_inside(members, scores, self.limit if self.has_any_option else 0)
         if self.sort_direction or (self.limit and not self.has_any_option):
             # A limit without a sort order implies the nearest members.

@@ -8,7 +8,8 @@ cdef enum:
 cdef double DEGREE = 3.141592653589793 / 180.0
 cdef double EARTH_RADIUS = 6372797.560856
 cdef double MERCATOR_MAX = 20037726.37
-cdef double SOUTH_LIMIT = LATITUDE_MINIMUM, NORTH_LIMIT = LATITUDE_MAXIMUM
+cdef double SOUTH_LIMIT = LATITUDE_MINIMUM
+cdef double NORTH_LIMIT = LATITUDE_MAXIMUM
 cdef uint64_t EVEN_BITS = 0x5555555555555555u
 
 cdef struct Position:
@@ -56,8 +57,10 @@ cdef uint64_t encode_cell(Position at, int steps, double south, double north) no
 
 
 cdef Box area_of(uint64_t bits, int steps) noexcept:
-    cdef uint32_t x = deinterleave_bits(bits >> 1), y = deinterleave_bits(bits)
-    cdef double cells = 1 << steps, height = NORTH_LIMIT - SOUTH_LIMIT
+    cdef uint32_t x = deinterleave_bits(bits >> 1)
+    cdef uint32_t y = deinterleave_bits(bits)
+    cdef double cells = 1 << steps
+    cdef double height = NORTH_LIMIT - SOUTH_LIMIT
     cdef Box box
     box.west = -180.0 + x / cells * 360.0
     box.east = -180.0 + <uint32_t>(x + 1) / cells * 360.0
@@ -91,7 +94,9 @@ cdef inline double latitude_distance(double latitude, double other) noexcept:
 
 
 cdef double distance(Position one, Position other) noexcept:
-    cdef double v = sin((other.longitude * DEGREE - one.longitude * DEGREE) / 2), u, a
+    cdef double v = sin((other.longitude * DEGREE - one.longitude * DEGREE) / 2)
+    cdef double u
+    cdef double a
     if v == 0.0:
         return latitude_distance(one.latitude, other.latitude)
     u = sin((other.latitude * DEGREE - one.latitude * DEGREE) / 2)
@@ -135,7 +140,8 @@ cdef int steps_for(double reach, double latitude) noexcept:
 cdef ScoreRange scores_of(uint64_t bits, int steps) noexcept:
     cdef int shift = 2 * (STEPS_MAX - steps)
     cdef ScoreRange found
-    found.min_score, found.max_score = <double>(bits << shift), <double>((bits + 1) << shift)
+    found.min_score = <double>(bits << shift)
+    found.max_score = <double>((bits + 1) << shift)
     return found
 
 
@@ -145,10 +151,18 @@ cdef int score_ranges_covering(Position middle, double half_width, double half_h
     cdef double up = half_height / EARTH_RADIUS / DEGREE
     cdef double edge = middle.latitude + (-up if middle.latitude < 0 else up)
     cdef double across = half_width / EARTH_RADIUS / cos(edge * DEGREE) / DEGREE
-    cdef double west = middle.longitude - across, east = middle.longitude + across
-    cdef double south = middle.latitude - up, north = middle.latitude + up
-    cdef int steps = steps_for(reach, middle.latitude), count = 1, index, x, y
-    cdef uint64_t cell = encode_cell(middle, steps, SOUTH_LIMIT, NORTH_LIMIT), other, last = 0
+    cdef double west = middle.longitude - across
+    cdef double east = middle.longitude + across
+    cdef double south = middle.latitude - up
+    cdef double north = middle.latitude + up
+    cdef int steps = steps_for(reach, middle.latitude)
+    cdef int count = 1
+    cdef int index
+    cdef int x
+    cdef int y
+    cdef uint64_t cell = encode_cell(middle, steps, SOUTH_LIMIT, NORTH_LIMIT)
+    cdef uint64_t other
+    cdef uint64_t last = 0
     cdef bint has_last = False
     cdef int *xs = [0, 0, 1, -1, 1, -1, 1, -1]
     cdef int *ys = [1, -1, 0, 0, 1, 1, -1, -1]
@@ -175,5 +189,6 @@ cdef int score_ranges_covering(Position middle, double half_width, double half_h
                 ranges[count - 1].max_score = ranges[count].max_score
             else:
                 count += 1
-            has_last, last = True, other
+            has_last = True
+            last = other
     return count

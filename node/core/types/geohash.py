@@ -19,7 +19,8 @@ from ..state import LATITUDE_MAXIMUM, LATITUDE_MINIMUM
 
 #: A search result: name, score, longitude, latitude, and distance from the center in meters.
 GeoMatch = tuple[bytes, float, float, float, float]
-LONGITUDE_MINIMUM, LONGITUDE_MAXIMUM = -180.0, 180.0
+LONGITUDE_MINIMUM = -180.0
+LONGITUDE_MAXIMUM = 180.0
 _EARTH_RADIUS_METERS = 6372797.560856
 _MERCATOR_MAXIMUM = 20037726.37
 _RADIANS_PER_DEGREE = math.pi / 180.0
@@ -70,7 +71,8 @@ def distance_meters(
     v = math.sin((other_longitude * _RADIANS_PER_DEGREE - longitude * _RADIANS_PER_DEGREE) / 2)
     if v == 0.0:
         return _latitude_distance_meters(latitude, other_latitude)
-    radians, other_radians = latitude * _RADIANS_PER_DEGREE, other_latitude * _RADIANS_PER_DEGREE
+    radians = latitude * _RADIANS_PER_DEGREE
+    other_radians = other_latitude * _RADIANS_PER_DEGREE
     u = math.sin((other_radians - radians) / 2)
     a = u * u + math.cos(radians) * math.cos(other_radians) * v * v
     # For antipodal points, rounding may produce a value above 1, for which asin() is undefined.

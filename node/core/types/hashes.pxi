@@ -41,7 +41,9 @@ cdef class HashValue(Members):
     cdef uint64_t deadline_count, deadline_capacity
 
     def __cinit__(self, EncodingLimits limits=None):
-        self.has_values, self.encoding_id, self.hidden_ms = True, LISTPACK, NO_EXPIRY
+        self.has_values = True
+        self.encoding_id = LISTPACK
+        self.hidden_ms = NO_EXPIRY
         self.limits = DEFAULT_LIMITS if limits is None else limits
 
     cdef uint32_t kind(self) noexcept:
@@ -53,7 +55,8 @@ cdef class HashValue(Members):
     cdef int clear(self) noexcept:
         Members.clear(self)
         self._free_deadlines()
-        self.volatile_count, self.encoding_id = 0, LISTPACK
+        self.volatile_count = 0
+        self.encoding_id = LISTPACK
         return 0
 
     cdef int load(self, const char *text, size_t size) except -1:
@@ -90,7 +93,8 @@ cdef class HashValue(Members):
         cdef Slice text
         if self._find_visible(field, &member):
             return member.value
-        text.at, text.size = b"", 0
+        text.at = b""
+        text.size = 0
         return text
 
     cdef int64_t field_expiry(self, Slice field) noexcept:
@@ -151,14 +155,16 @@ cdef class HashValue(Members):
     # --- field expiration -------------------------------------------------------------------------
 
     cdef int _set_field_expiry(self, Member *member, int64_t expire_at_ms) except -1:
-        cdef size_t middle = member.middle, end = middle
+        cdef size_t middle = member.middle
+        cdef size_t end = middle
         cdef Deadline deadline
         self.keep()
         if member.expire_at_ms != NO_EXPIRY:
             end += EXPIRY_BYTES
         if (expire_at_ms != NO_EXPIRY and expire_at_ms != member.expire_at_ms
                 and self.deadlines != NULL):
-            deadline.expire_at_ms, deadline.hash = expire_at_ms, full_hash(member.text)
+            deadline.hash = full_hash(member.text)
+            deadline.expire_at_ms = expire_at_ms
             self._push_deadline(deadline)
         self._write(member.bucket, middle, end, NULL, expire_at_ms, NULL)
         self.volatile_count += (expire_at_ms != NO_EXPIRY) - (member.expire_at_ms != NO_EXPIRY)
@@ -169,11 +175,15 @@ cdef class HashValue(Members):
     cdef void _free_deadlines(self) noexcept:
         self.used_bytes -= self.deadline_capacity * sizeof(Deadline)
         deallocate(self.deadlines)
-        self.deadlines, self.deadline_count, self.deadline_capacity = NULL, 0, 0
+        self.deadlines = NULL
+        self.deadline_count = 0
+        self.deadline_capacity = 0
 
     cdef int _push_deadline(self, Deadline deadline) except -1:
         """Add a deadline to the heap."""
-        cdef uint64_t index, parent, capacity = 2 * self.deadline_capacity + 4
+        cdef uint64_t index
+        cdef uint64_t parent
+        cdef uint64_t capacity = 2 * self.deadline_capacity + 4
         cdef Deadline *deadlines
         if <int64_t>self.deadline_count > 2 * self.volatile_count + 64:
             self._prune_deadlines()
@@ -182,7 +192,8 @@ cdef class HashValue(Members):
             if deadlines == NULL:
                 raise MemoryError
             self.used_bytes += (capacity - self.deadline_capacity) * sizeof(Deadline)
-            self.deadlines, self.deadline_capacity = deadlines, capacity
+            self.deadlines = deadlines
+            self.deadline_capacity = capacity
         index = self.deadline_count
         self.deadline_count += 1
         while index:
@@ -198,7 +209,8 @@ cdef class HashValue(Members):
         """Remove stale and duplicate deadlines. The result is sorted, and thus a valid heap."""
         cdef Deadline *at = self.deadlines
         cdef Member member
-        cdef uint64_t index, kept = 0
+        cdef uint64_t index
+        cdef uint64_t kept = 0
         qsort(at, self.deadline_count, sizeof(Deadline), compare_deadlines)
         for index in range(self.deadline_count):
             if ((not kept or compare_deadlines(&at[index], &at[kept - 1]))
@@ -209,7 +221,8 @@ cdef class HashValue(Members):
 
     cdef void _drop_deadline(self) noexcept:
         """Remove the earliest deadline from the heap."""
-        cdef uint64_t index = 0, child = 1
+        cdef uint64_t index = 0
+        cdef uint64_t child = 1
         cdef Deadline last
         self.deadline_count -= 1
         last = self.deadlines[self.deadline_count]
@@ -300,7 +313,8 @@ cdef class HashValue(Members):
     @classmethod
     def from_flat_pairs(cls, list texts not None, EncodingLimits limits, bint was_packed):
         cdef HashValue value = cls(limits)
-        cdef int64_t index, longest = 0
+        cdef int64_t index
+        cdef int64_t longest = 0
         cdef Slice field, text
         cdef Member member
         for index in range(0 if was_packed else len(texts)):
@@ -309,7 +323,8 @@ cdef class HashValue(Members):
                 or longest > value.limits.hash_max_listpack_value):
             value.encoding_id = HASHTABLE
         for index in range(0, len(texts), 2):
-            field, text = bytes_to_slice(texts[index]), bytes_to_slice(texts[index + 1])
+            field = bytes_to_slice(texts[index])
+            text = bytes_to_slice(texts[index + 1])
             if not value.find(field, &member):
                 value._add(&member, &field, NO_EXPIRY, &text)
                 value._split_if_full(member.bucket)
@@ -418,7 +433,8 @@ cdef HashValue hash_for_full_read(Call call, int index):
     """Like `hash_at`, for commands that read all fields."""
     cdef HashValue fields = hash_at(call, index)
     if fields.hidden_ms != NO_EXPIRY:
-        now_ms, fields = fields.hidden_ms, fields.copy()
+        now_ms = fields.hidden_ms
+        fields = fields.copy()
         fields.pop_expired_fields(now_ms)
     return fields
 
@@ -479,7 +495,8 @@ cdef Slice float_sum(Slice text, Slice more) except *:
     """Return the sum of a field's value and an increment, as a string."""
     global LAST_SUM
     cdef Slice total
-    total.at, total.size = FLOAT_TEXT, add_decimals(&text, &more, FLOAT_TEXT)
+    total.size = add_decimals(&text, &more, FLOAT_TEXT)
+    total.at = FLOAT_TEXT
     if not total.size:
         LAST_SUM = pure_hashes.float_sum(copy_to_bytes(&text), copy_to_bytes(&more))
         total = bytes_to_slice(LAST_SUM)

@@ -258,7 +258,8 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
 
 def hash_at(call: Call, index: int) -> HashValue:
     """Return the hash at a key without its expired fields, or an empty hash if missing."""
-    store, key = call._store, call.arg(index)
+    store = call._store
+    key = call.arg(index)
     if store.encoding_limits.has_field_ttls:
         value = store.lookup_no_touch(key)
         has_expired_fields = type(value) is HashValue and value.has_expired_fields(call.now_ms)
@@ -311,7 +312,8 @@ def is_float(text: Slice) -> bool:
 
 def float_sum(text: Slice, more: Slice) -> Slice:
     """Return the sum of a field's value and an increment, as a string."""
-    number, increment = parse_long_double(text), parse_long_double(more)
+    number = parse_long_double(text)
+    increment = parse_long_double(more)
     if number is None or increment is None:
         raise _NOT_A_FLOAT
     total = add_long_doubles(number, increment)

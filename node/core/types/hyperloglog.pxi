@@ -20,7 +20,9 @@ cdef extern from * nogil:
 
 
 cdef uint64_t murmur_hash(const char *at, size_t size, uint64_t seed=0xADC83B19u) noexcept:
-    cdef uint64_t factor = 0xC6A4A7935BD1E995u, hashed = seed ^ size * factor, word64
+    cdef uint64_t factor = 0xC6A4A7935BD1E995u
+    cdef uint64_t hashed = seed ^ size * factor
+    cdef uint64_t word64
     while size:
         word64 = 0
         memcpy(&word64, at, min(size, <size_t>8))
@@ -81,7 +83,8 @@ cdef inline int write_run(unsigned char *at, int number, int length) noexcept:
     elif length <= 64:
         at[0] = length - 1
     else:
-        at[0], at[1] = 64 | (length - 1) >> 8, (length - 1) & 255
+        at[0] = 64 | (length - 1) >> 8
+        at[1] = (length - 1) & 255
         return 2
     return 1
 
@@ -110,13 +113,19 @@ cdef int raise_sparse(Buffer *value, int index, int new_value, int64_t limit) no
     cdef const unsigned char *run = at
     cdef const unsigned char *previous = at
     cdef unsigned char runs[5]
-    cdef int first = 0, length = 0, number = 0, size, growth
+    cdef int first = 0
+    cdef int length = 0
+    cdef int number = 0
+    cdef int size
+    cdef int growth
     if new_value > SPARSE_NUMBER_MAX:
         return TOO_LARGE
     while first + length <= index:
         if at == end:
             return CORRUPT
-        first, previous, run = first + length, run, at
+        first = first + length
+        previous = run
+        run = at
         length = next_run(&at, end, &number)
     if length > REGISTERS:
         return CORRUPT
@@ -140,7 +149,10 @@ cdef bint make_dense(Buffer *value) except -1:
     cdef unsigned char dense[HYLL_DENSE]
     cdef const unsigned char *at = <const unsigned char *>value.at + HYLL_HEADER
     cdef const unsigned char *end = <const unsigned char *>value.at + value.size
-    cdef int index, first, number = 0, stop = 0
+    cdef int index
+    cdef int first
+    cdef int number = 0
+    cdef int stop = 0
     memset(dense, 0, HYLL_DENSE)
     memcpy(dense, value.at, HYLL_HEADER)
     dense[4] = 0
@@ -161,7 +173,8 @@ cdef int64_t add_elements(Call call, Slice text) except -2:
 
     A dense value is modified in place. A sparse value is copied first, as it may be corrupt.
     """
-    cdef bint is_copy = call.is_key_missing or text.at[4], is_open = is_copy
+    cdef bint is_copy = call.is_key_missing or text.at[4]
+    cdef bint is_open = is_copy
     cdef Buffer *copy = &call.text
     cdef int64_t changes = call.is_key_missing
     cdef int64_t limit = call.store.encoding_limits.hll_sparse_max_bytes
@@ -186,7 +199,8 @@ cdef int64_t add_elements(Call call, Slice text) except -2:
             text.at = copy.at
         if not text.at[4] and dense_register(<const unsigned char *>text.at, index) < new_value:
             if not is_open:
-                text, is_open = call.editable_string(1, text, text.size), True
+                text = call.editable_string(1, text, text.size)
+                is_open = True
             set_dense_register(<unsigned char *>text.at, index, new_value)
             changes += 1
     if changes:

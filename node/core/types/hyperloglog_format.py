@@ -132,7 +132,8 @@ def count_union(values: Iterable[bytes]) -> int:
 def merge(destination: bytes | None, sources: Iterable[bytes], sparse_max_bytes: int) -> bytes:
     """Implement PFMERGE. Return the union of the destination and the sources."""
     old = _EMPTY_HYPERLOGLOG if destination is None else destination
-    registers, is_sparse = bytes(REGISTER_COUNT), True
+    registers = bytes(REGISTER_COUNT)
+    is_sparse = True
     for value in chain([old], sources):
         registers = _merge_value(registers, value)
         is_sparse &= _is_sparse(value)
@@ -247,7 +248,8 @@ def estimate_cardinality(registers: bytes) -> int:
 def _tau(x: float) -> float:
     if x in (0.0, 1.0):
         return 0.0
-    y, z = 1.0, 1.0 - x
+    y = 1.0
+    z = 1.0 - x
     while True:
         x = math.sqrt(x)
         previous = z
@@ -260,7 +262,8 @@ def _tau(x: float) -> float:
 def _sigma(x: float) -> float:
     if x == 1.0:
         return math.inf
-    y, z = 1.0, x
+    y = 1.0
+    z = x
     while True:
         x *= x
         previous = z
@@ -326,7 +329,8 @@ class _RegisterEditor:
         run's offset.
         """
         value = self.value
-        position, first = self.search_start_offset, self.search_start_register
+        position = self.search_start_offset
+        first = self.search_start_register
         if position > HEADER_SIZE:
             run = value[position]
             span = (
@@ -336,15 +340,19 @@ class _RegisterEditor:
             )
             if index < first + span:
                 # The previous run is unknown, so search from the start.
-                position, first = HEADER_SIZE, 0
-        previous, previous_first = position, first
+                position = HEADER_SIZE
+                first = 0
+        previous = position
+        previous_first = first
         for match in _SPARSE_OPCODES_PATTERN.finditer(value, position):
-            runs, position = match[0], match.start()
+            runs = match[0]
+            position = match.start()
             if _is_xzero_opcode(runs[0]):
                 span = _xzero_run_length(runs, 0)
                 if index < first + span:
                     break
-                previous, previous_first = position, first
+                previous = position
+                previous_first = first
             else:
                 spans = runs.translate(_RUN_LENGTH_BY_OPCODE)
                 span = sum(spans)
@@ -356,17 +364,20 @@ class _RegisterEditor:
                     position += offset
                     first += skipped
                     break
-                previous, previous_first = match.end() - 1, first + span - spans[-1]
+                previous = match.end() - 1
+                previous_first = first + span - spans[-1]
             first += span
         else:
             raise CorruptedHyperLogLogError
-        self.search_start_offset, self.search_start_register = previous, previous_first
+        self.search_start_offset = previous
+        self.search_start_register = previous_first
         return position, first, previous
 
 
 def _find_run_by_register_offset(spans: bytes, distance: int) -> tuple[int, int]:
     """Return the index of the span that contains `distance`, and the sum of earlier spans."""
-    lo, skipped = 0, 0
+    lo = 0
+    skipped = 0
     hi = len(spans)
     while hi - lo > 8:
         # A binary search using sum() is faster than a Python loop over the spans.
@@ -375,7 +386,8 @@ def _find_run_by_register_offset(spans: bytes, distance: int) -> tuple[int, int]
         if distance < skipped + half:
             hi = middle
         else:
-            lo, skipped = middle, skipped + half
+            lo = middle
+            skipped = skipped + half
     while distance >= skipped + spans[lo]:
         skipped += spans[lo]
         lo += 1
@@ -452,7 +464,8 @@ def _encode_zero_run(span: int) -> bytes:
 
 
 def _increase_dense_register(value: bytearray, index: int, count: int) -> bool:
-    position, shift = HEADER_SIZE + (index * 6 >> 3), index * 6 & 7
+    position = HEADER_SIZE + (index * 6 >> 3)
+    shift = index * 6 & 7
     # Only a register that starts in the upper bits of a byte extends into the next.
     bits = value[position] | (value[position + 1] << 8 if shift > 2 else 0)
     if count <= bits >> shift & 0x3F:
@@ -503,9 +516,11 @@ def _read_registers(value: bytes) -> bytes:
 
 def _read_sparse_registers(value: bytes) -> bytes:
     chunks: list[bytes] = []
-    size, position = 0, HEADER_SIZE
+    size = 0
+    position = HEADER_SIZE
     for match in _SPARSE_OPCODES_PATTERN.finditer(value, HEADER_SIZE):
-        runs, position = match[0], match.end()
+        runs = match[0]
+        position = match.end()
         if _is_xzero_opcode(runs[0]):
             span = _xzero_run_length(runs, 0)
             chunks.append(bytes(span))
@@ -549,7 +564,8 @@ _REGISTER_HIGH_BITS_MASK = int.from_bytes(b"\x80" * REGISTER_COUNT, "little")
 
 def _registerwise_max(left: bytes, right: bytes) -> bytes:
     """Return the element-wise maximum, computed in bulk using big integer arithmetic."""
-    a, b = int.from_bytes(left, "little"), int.from_bytes(right, "little")
+    a = int.from_bytes(left, "little")
+    b = int.from_bytes(right, "little")
     # Registers are below 64, so each byte's high bit survives if and only if a >= b.
     not_smaller = ((a | _REGISTER_HIGH_BITS_MASK) - b) & _REGISTER_HIGH_BITS_MASK
     mask = not_smaller - (not_smaller >> 7)

@@ -102,7 +102,8 @@ cdef class ListValue(Blocks):
         cdef Slice element
         cdef bytes text
         for text in elements:
-            element.at, element.size = PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)
+            element.at = PyBytes_AS_STRING(text)
+            element.size = PyBytes_GET_SIZE(text)
             self._add(encode_list_element(element), False)
         self.prepare_encoding(0, 0)
 
@@ -139,7 +140,8 @@ def encode_quicklist_nodes(
     cdef Buffer node
     cdef Block *block
     cdef Slice text
-    cdef int64_t number = value.head + start, count
+    cdef int64_t number = value.head + start
+    cdef int64_t count
     cdef list nodes = []
     memset(&node, 0, sizeof(node))
     try:
@@ -150,7 +152,8 @@ def encode_quicklist_nodes(
                 nodes.append((True, PyBytes_FromStringAndSize(text.at, text.size)))
                 number += 1
                 continue
-            count, node.size = 0, 0
+            count = 0
+            node.size = 0
             add(&node, b"\0\0\0\0\0\0", LISTPACK_HEADER)
             while not count or (number < value.tail and <int64_t>node.size
                                 + block.end - block.start <= longest):
@@ -169,10 +172,12 @@ def add_listpack(ListValue value not None, bytes data not None):
     cdef Slice elements
     cdef const char *at
     cdef const char *end
-    cdef int64_t size, before = value.size
+    cdef int64_t size
+    cdef int64_t before = value.size
     if not find_elements(data, &elements):
         return False
-    at, end = elements.at, elements.at + elements.size
+    at = elements.at
+    end = elements.at + elements.size
     while at < end:
         size = validated_element_size(at, end)
         if not size:

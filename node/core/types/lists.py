@@ -128,7 +128,8 @@ class ListValue(deque[bytes], Packable):
 
     def _exceeds_node_limit(self, more_bytes: int, more: int, divisor: int) -> bool:
         """Return whether the list plus `more` elements exceeds 1/`divisor` of a quicklist node."""
-        limit, count = self.limits.list_max_listpack_size, len(self) + more
+        limit = self.limits.list_max_listpack_size
+        count = len(self) + more
         if limit >= 0 and (count > max(limit, 1) // divisor or divisor > 1):
             return count > max(limit, 1) // divisor
         max_bytes = (2048 << min(-limit, 5) if limit < 0 else _QUICKLIST_NODE_BYTES_MAX) // divisor

@@ -11,7 +11,8 @@ cdef EncodingLimits DEFAULT_LIMITS = EncodingLimits()
 
 cdef inline Slice bytes_to_slice(bytes text) noexcept:
     cdef Slice result
-    result.at, result.size = PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text)
+    result.at = PyBytes_AS_STRING(text)
+    result.size = PyBytes_GET_SIZE(text)
     return result
 
 
@@ -37,9 +38,12 @@ cdef class Members(Buckets):
     cdef void _read_member(self, Member *member, Bucket *bucket, const char *at) noexcept:
         """Fill in `member` from the record at `at` in a bucket."""
         cdef const char *middle = skip_stored_item(at)
-        member.bucket, member.is_present = bucket, True
-        member.start, member.middle = <uint32_t>(at - bucket.at), <uint32_t>(middle - bucket.at)
-        member.text, member.expire_at_ms = read_stored_string(at), NO_EXPIRY
+        member.bucket = bucket
+        member.is_present = True
+        member.start = <uint32_t>(at - bucket.at)
+        member.middle = <uint32_t>(middle - bucket.at)
+        member.text = read_stored_string(at)
+        member.expire_at_ms = NO_EXPIRY
         if self.has_values:
             if <uint8_t>middle[0] == EXPIRY_MARKER:
                 memcpy(&member.expire_at_ms, middle + 1, 8)
@@ -52,7 +56,8 @@ cdef class Members(Buckets):
         """Find a member and return whether it exists. `member` is valid until the next change."""
         cdef Bucket *bucket = self._bucket_of(text)
         cdef const char *at = find_record(bucket, &text, self.has_values)
-        member.bucket, member.is_present = bucket, False
+        member.bucket = bucket
+        member.is_present = False
         if at != NULL:
             self._read_member(member, bucket, at)
         return member.is_present
@@ -68,7 +73,8 @@ cdef class Members(Buckets):
             walk.bucket += 1
             if walk.bucket >= self.bucket_count:
                 return False
-            walk.offset, bucket = 0, &self.buckets[walk.bucket]
+            walk.offset = 0
+            bucket = &self.buckets[walk.bucket]
         self._read_member(member, bucket, bucket.at + walk.offset)
         walk.offset = member.end
         return True
@@ -131,7 +137,8 @@ cdef class Members(Buckets):
         if (self.directory != NULL or self.long_string_count or self.single_bucket.size > PACKED_MAX
                 or self.size > PACKED_COUNT_MAX):
             return False
-        head[0], head[1] = <char>(self.encoding_id | flags), <char>self.size
+        head[0] = <char>(self.encoding_id | flags)
+        head[1] = <char>self.size
         add(text, head, 2)
         add(text, self.single_bucket.at, self.single_bucket.size)
         return True
@@ -190,7 +197,8 @@ cdef class Members(Buckets):
                     found.take(member.value)
             return 0
         while True:
-            bucket, member.end = &self.buckets[self._bucket_index_of(hash)], 0
+            bucket = &self.buckets[self._bucket_index_of(hash)]
+            member.end = 0
             while member.end < bucket.size:
                 self._read_member(&member, bucket, bucket.at + member.end)
                 if ((bucket.first >= hash or unkeyed_hash(member.text) >= hash)
@@ -212,7 +220,8 @@ def encode_members_as_rdb(
     if start and start >= value.bucket_count:
         raise IndexError("the collection has changed")
     memset(&buffer, 0, sizeof(Buffer))
-    walk.bucket, walk.offset = start, 0
+    walk.bucket = start
+    walk.offset = 0
     try:
         while value.next(&walk, &member):
             if walk.bucket != bucket and buffer.size >= max_bytes:
@@ -232,7 +241,8 @@ def next_hash_field_batch(Members value not None, uint32_t start):
     cdef list found = []
     if start and start >= value.bucket_count:
         raise IndexError("the collection has changed")
-    walk.bucket, walk.offset = start, 0
+    walk.bucket = start
+    walk.offset = 0
     while value.next(&walk, &member):
         if walk.bucket != start:
             return found, walk.bucket
@@ -270,7 +280,8 @@ cdef int reply_random_members(
     call.reply_array(abs(count) * (2 if with_values and not call.is_resp3 else 1))
     if 0 < count < remaining // 3:
         picked = HashValue()
-        nothing.at, nothing.size = b"", 0
+        nothing.at = b""
+        nothing.size = 0
         while picked.size < count:
             members.pick(&call.store.rng_state, &member)
             if picked.set_field(member.text, nothing, False):

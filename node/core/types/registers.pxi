@@ -27,7 +27,10 @@ def merge_registers(bytes registers not None, bytes value not None):
     cdef const unsigned char *at = <const unsigned char *>PyBytes_AS_STRING(value)
     cdef const unsigned char *end = at + PyBytes_GET_SIZE(value)
     cdef unsigned char united[REGISTERS]
-    cdef int index, first, number = 0, stop = 0
+    cdef int index
+    cdef int first
+    cdef int number = 0
+    cdef int stop = 0
     if PyBytes_GET_SIZE(registers) != REGISTERS or not is_hyperloglog(bytes_to_slice(value)):
         return None
     memcpy(united, PyBytes_AS_STRING(registers), REGISTERS)
@@ -65,7 +68,8 @@ def store_registers(
     cdef const unsigned char *at = <const unsigned char *>PyBytes_AS_STRING(registers)
     cdef Slice text = bytes_to_slice(value)
     cdef Buffer copy
-    cdef int index = 0, outcome = UNCHANGED if is_sparse else TOO_LARGE
+    cdef int index = 0
+    cdef int outcome = UNCHANGED if is_sparse else TOO_LARGE
     if PyBytes_GET_SIZE(registers) != REGISTERS or not is_hyperloglog(text):
         return None
     memset(&copy, 0, sizeof(copy))
@@ -88,7 +92,9 @@ def register_histogram(bytes registers not None):
     cdef const unsigned char *at = <const unsigned char *>PyBytes_AS_STRING(registers)
     # Neighbors often have the same value. With one table, each increment would wait for the last.
     cdef int counts[4][REGISTER_MAX + 1]
-    cdef int first, index, zeros = 0
+    cdef int first
+    cdef int index
+    cdef int zeros = 0
     if PyBytes_GET_SIZE(registers) != REGISTERS:
         raise ValueError("wrong number of registers")
     memset(counts, 0, sizeof(counts))

@@ -29,14 +29,16 @@ cdef class SetValue(Members):
 
     cdef int clear(self) noexcept:
         Members.clear(self)
-        self.encoding_id, self.width = INTSET, 0
+        self.encoding_id = INTSET
+        self.width = 0
         return 0
 
     cdef int load(self, const char *text, size_t size) except -1:
         self._borrow(text, size)
         if self.encoding_id == INTSET:
             self.width = <uint8_t>text[1]
-            self.size, self.single_bucket.count = self.single_bucket.size // self.width, 0
+            self.size = self.single_bucket.size // self.width
+            self.single_bucket.count = 0
         return 0
 
     cdef bint pack(self, Buffer *text) except -1:
@@ -45,7 +47,8 @@ cdef class SetValue(Members):
             return self._pack(text, 0)
         if self.single_bucket.size > PACKED_MAX:
             return False
-        head[0], head[1] = INTSET, <char>self.width
+        head[0] = INTSET
+        head[1] = <char>self.width
         add(text, head, 2)
         add(text, self.single_bucket.at, self.single_bucket.size)
         return True
@@ -60,7 +63,9 @@ cdef class SetValue(Members):
 
     cdef int64_t _bisect_intset(self, int64_t number) noexcept:
         """Return the index of an integer, or the index at which it would be inserted."""
-        cdef int64_t lo = 0, hi = self.size, middle
+        cdef int64_t lo = 0
+        cdef int64_t hi = self.size
+        cdef int64_t middle
         while lo < hi:
             middle = (lo + hi) // 2
             if self._number_at(middle) < number:
@@ -71,7 +76,9 @@ cdef class SetValue(Members):
 
     cdef void _load_intset_member(self, Member *member, int64_t index) noexcept:
         member.text = integer_to_slice(self._number_at(index))
-        member.bucket, member.is_present, member.expire_at_ms = &self.single_bucket, True, NO_EXPIRY
+        member.bucket = &self.single_bucket
+        member.is_present = True
+        member.expire_at_ms = NO_EXPIRY
         member.start = <uint32_t>(index * self.width)
         member.middle = member.end = member.start + self.width
 
@@ -86,7 +93,8 @@ cdef class SetValue(Members):
             for index in range(self.size - 1, -1, -1):
                 moved = self._number_at(index)
                 memcpy(self.single_bucket.at + index * width, &moved, width)
-            self.width, self.single_bucket.size = width, <uint32_t>(self.size * width)
+            self.single_bucket.size = <uint32_t>(self.size * width)
+            self.width = width
         index = self._bisect_intset(number) * self.width
         at = self._replace(&self.single_bucket, index, index, self.width)
         if at == NULL:
@@ -98,10 +106,14 @@ cdef class SetValue(Members):
     cdef int _convert_from_intset(self, int encoding_id) except -1:
         """Convert an intset to the given string-based encoding."""
         cdef Bucket numbers = self.single_bucket
-        cdef int64_t size = self.size, index, number
+        cdef int64_t size = self.size
+        cdef int64_t index
+        cdef int64_t number
         cdef int width = self.width
         memset(&self.single_bucket, 0, sizeof(Bucket))
-        self.size, self.width, self.encoding_id = 0, 0, encoding_id
+        self.size = 0
+        self.width = 0
+        self.encoding_id = encoding_id
         try:
             for index in range(size):
                 number = 0
@@ -109,7 +121,9 @@ cdef class SetValue(Members):
                 self._add_text(integer_to_slice(number >> (64 - 8 * width)))
         except MemoryError:
             self.clear()
-            self.single_bucket, self.size, self.width = numbers, size, width
+            self.single_bucket = numbers
+            self.size = size
+            self.width = width
             raise
         self._free_memory(&numbers)
         return 0
@@ -117,7 +131,8 @@ cdef class SetValue(Members):
     # --- members ----------------------------------------------------------------------------------
 
     cdef bint find(self, Slice text, Member *member) noexcept:
-        cdef int64_t number = 0, index
+        cdef int64_t number = 0
+        cdef int64_t index
         if self.encoding_id != INTSET:
             return Members.find(self, text, member)
         member.is_present = False
@@ -296,7 +311,8 @@ cdef class SetValue(Members):
             if other._replace(&other.single_bucket, 0, 0, self.single_bucket.size) == NULL:
                 raise MemoryError
             memcpy(other.single_bucket.at, self.single_bucket.at, self.single_bucket.size)
-            other.size, other.width = self.size, self.width
+            other.size = self.size
+            other.width = self.width
         else:
             self._copy_to(other)
         return other
@@ -365,7 +381,8 @@ def intersection_size(list sets not None, int64_t limit):
 
 cdef int64_t intersect(list sets, SetValue result, int64_t limit) except -1:
     """Count up to `limit` common members, and add them to `result` if there is one."""
-    cdef SetValue smallest = sets[0], other
+    cdef SetValue smallest = sets[0]
+    cdef SetValue other
     cdef int64_t count = 0
     cdef Member member
     cdef MemberIterator walk
@@ -392,7 +409,8 @@ cdef int64_t intersect(list sets, SetValue result, int64_t limit) except -1:
 
 
 cpdef SetValue union(list sets):
-    cdef SetValue result = new_result_set(sets), other
+    cdef SetValue result = new_result_set(sets)
+    cdef SetValue other
     cdef Member member
     cdef MemberIterator walk
     for other in sets:
@@ -403,7 +421,9 @@ cpdef SetValue union(list sets):
 
 
 cpdef SetValue difference(list sets):
-    cdef SetValue first = sets[0], result = new_result_set(sets), other
+    cdef SetValue first = sets[0]
+    cdef SetValue result = new_result_set(sets)
+    cdef SetValue other
     cdef Member member
     cdef MemberIterator walk
     memset(&walk, 0, sizeof(MemberIterator))

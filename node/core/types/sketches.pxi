@@ -2,7 +2,9 @@
 
 cdef uint32_t murmur_hash32(const char *at, size_t size, uint32_t seed) noexcept:
     """Return the 32-bit MurmurHash2 of a string."""
-    cdef uint32_t factor = 0x5BD1E995u, hashed = seed ^ <uint32_t>size, block
+    cdef uint32_t factor = 0x5BD1E995u
+    cdef uint32_t hashed = seed ^ <uint32_t>size
+    cdef uint32_t block
     while size >= 4:
         memcpy(&block, at, 4)
         block *= factor
@@ -30,7 +32,8 @@ def bloom_contains(bytearray field not None, uint64_t size, uint64_t count, byte
     cdef const char *at = PyByteArray_AS_STRING(field)
     cdef const char *text = PyBytes_AS_STRING(item)
     cdef uint64_t position = murmur_hash(text, PyBytes_GET_SIZE(item), 0xC6A4A7935BD1E995u)
-    cdef uint64_t step = murmur_hash(text, PyBytes_GET_SIZE(item), position), bit
+    cdef uint64_t step = murmur_hash(text, PyBytes_GET_SIZE(item), position)
+    cdef uint64_t bit
     if not 0 < size <= 8 * <uint64_t>len(field):
         raise ValueError("the field is too short")
     while count:
@@ -46,7 +49,8 @@ def bloom_add(bytearray field not None, uint64_t size, uint64_t count, bytes ite
     cdef char *at = PyByteArray_AS_STRING(field)
     cdef const char *text = PyBytes_AS_STRING(item)
     cdef uint64_t position = murmur_hash(text, PyBytes_GET_SIZE(item), 0xC6A4A7935BD1E995u)
-    cdef uint64_t step = murmur_hash(text, PyBytes_GET_SIZE(item), position), bit
+    cdef uint64_t step = murmur_hash(text, PyBytes_GET_SIZE(item), position)
+    cdef uint64_t bit
     cdef bint is_new = False
     if not 0 < size <= 8 * <uint64_t>len(field):
         raise ValueError("the field is too short")

@@ -112,7 +112,9 @@ cdef class SortRows:
             at = self.digit_buffer + self.loaded_count * sizeof(DIGITS)
             memcpy(at, text.at, text.size)
             text.at = at
-        row.text, row.key, row.weight = text, text, 0
+        row.text = text
+        row.key = text
+        row.weight = 0
         self.loaded_count += 1
         return 0
 
@@ -122,7 +124,8 @@ cdef class SortRows:
     cdef inline int set_weight(self, int64_t index, double weight, Slice key) except -1:
         if self.call.expanded_other is not None:
             key = self._preserve_key(index, key)
-        self.all[index].weight, self.all[index].key = weight, key
+        self.all[index].weight = weight
+        self.all[index].key = key
         return 0
 
     cdef Slice _preserve_key(self, int64_t index, Slice key) except *:
@@ -133,7 +136,8 @@ cdef class SortRows:
         if offset >= value.size:
             return key
         if self.expanded is None:
-            self.expanded, self.lazy = {}, {}
+            self.expanded = {}
+            self.lazy = {}
         copy = copy_to_bytes(&key)
         if copy in self.expanded:
             return bytes_to_slice(self.expanded[copy])
@@ -142,7 +146,8 @@ cdef class SortRows:
             self.expanded_bytes += key.size
             return bytes_to_slice(copy)
         row = self.lazy[index] = LazyRow()
-        row.source, row.offset = self.call.expanded_other_entry, offset
+        row.source = self.call.expanded_other_entry
+        row.offset = offset
         return key
 
     cdef int reverse(self) noexcept:
@@ -169,7 +174,8 @@ cdef class SortRows:
         cdef list rows = []
         for index in range(self.loaded_count):
             row = self.lazy.get(index) or LazyRow()
-            row.row, row.sign = self.all[index], sign
+            row.row = self.all[index]
+            row.sign = sign
             rows.append(row)
         rows.sort()
         for index in range(self.loaded_count):
@@ -193,7 +199,8 @@ cdef SortRows sort_rows_at(Call call, int index):
     if kind != LIST and kind != SET and kind != ZSET:
         raise WRONG_TYPE
     rows.call = call
-    rows.is_list, rows.is_set = kind == LIST, kind == SET
+    rows.is_list = kind == LIST
+    rows.is_set = kind == SET
     if entry == NULL:
         return rows
     rows.value = call._value_at(opened, kind)
@@ -237,7 +244,8 @@ cdef Slice lookup_by_pattern(Call call, Slice pattern, Slice element) except *:
     cdef OpenKey opened
     cdef Entry *entry
     cdef Member member
-    found.at, found.size = b"", 0
+    found.at = b""
+    found.size = 0
     call.is_key_missing = False
     if pattern.size == 1 and pattern.at[0] == c"#":
         return element
@@ -253,7 +261,8 @@ cdef Slice lookup_by_pattern(Call call, Slice pattern, Slice element) except *:
     add(&call.text, pattern.at, star - pattern.at)
     add(&call.text, element.at, element.size)
     add(&call.text, star + 1, (pattern.at + pattern.size if arrow == NULL else arrow) - star - 1)
-    opened.key.at, opened.key.size = call.text.at, call.text.size
+    opened.key.at = call.text.at
+    opened.key.size = call.text.size
     entry = call._find_key(&opened, True, True)
     if entry != NULL and arrow == NULL:
         call.is_key_missing = not call._is_string(entry, &found)

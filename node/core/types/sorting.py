@@ -17,8 +17,10 @@ class SortRows:
     def __init__(self, value: ListValue | SetValue | ZSetValue) -> None:
         self._collection = value
         #: The total number of elements, and the number loaded by `load_range`.
-        self.element_count, self.loaded_count = len(value), 0
-        self.is_list, self.is_set = isinstance(value, ListValue), isinstance(value, SetValue)
+        self.element_count = len(value)
+        self.loaded_count = 0
+        self.is_list = isinstance(value, ListValue)
+        self.is_set = isinstance(value, SetValue)
         #: Each element as (weight, sort key, element).
         self._rows: list[tuple[float, Slice, Slice]] = []
 

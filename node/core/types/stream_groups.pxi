@@ -18,7 +18,9 @@ cdef class Consumer:
     cdef BlockArray pending_entry_ids
 
     def __cinit__(self, bytes name not None, int64_t seen_time_ms, bint is_placeholder=False):
-        self.name, self.seen_time_ms, self.is_xnack_placeholder = name, seen_time_ms, is_placeholder
+        self.name = name
+        self.seen_time_ms = seen_time_ms
+        self.is_xnack_placeholder = is_placeholder
         self.active_time_ms = -1
 
     def __dealloc__(self):
@@ -48,7 +50,9 @@ cdef class ConsumerGroup:
     cdef int64_t next_xnack_sequence_number
 
     def __cinit__(self, bytes name not None, StreamId last_id, int64_t entries_read):
-        self.name, self.last_id, self.entries_read = name, last_id, entries_read
+        self.name = name
+        self.last_id = last_id
+        self.entries_read = entries_read
         self.consumers = {}
         self.xnack_placeholder = Consumer(b"XNACK", 0, True)
         self.next_xnack_sequence_number = INT64_MIN
@@ -64,7 +68,9 @@ cdef class ConsumerGroup:
 
     cpdef void seek_pending(self, StreamId min_id, StreamId max_id, Consumer consumer=None):
         """Prepare `next_pending` to visit a range of pending entries, or only one consumer's."""
-        self.min_id, self.max_id, self.reader = min_id, max_id, consumer
+        self.min_id = min_id
+        self.max_id = max_id
+        self.reader = consumer
 
     cpdef bint next_pending(self):
         """Advance to the next pending entry. Entries may change between calls."""
@@ -80,7 +86,8 @@ cdef class ConsumerGroup:
             return False
         self.select_pending((<StreamId *>record)[0])
         if self.current_pending_id == self.max_id:
-            self.min_id, self.max_id = 1, 0
+            self.min_id = 1
+            self.max_id = 0
         else:
             self.min_id = self.current_pending_id + 1
         return True
@@ -88,7 +95,8 @@ cdef class ConsumerGroup:
     cdef bint set_current(self, PendingEntry *pending) noexcept:
         if pending == NULL:
             return False
-        self.current_pending_id, self.current_entry_owner = pending.id, <Consumer>pending.consumer
+        self.current_pending_id = pending.id
+        self.current_entry_owner = <Consumer>pending.consumer
         self.current_delivered_at_ms = (
             0 if self.current_entry_owner.is_xnack_placeholder else pending.delivered_at_ms)
         self.current_delivery_count = pending.delivery_count
@@ -175,7 +183,8 @@ cdef int assign_pending_entry(
     if consumer.is_xnack_placeholder:
         when_ms = group.next_xnack_sequence_number
         group.next_xnack_sequence_number += 1
-    pending.delivered_at_ms, pending.delivery_count = when_ms, count
+    pending.delivered_at_ms = when_ms
+    pending.delivery_count = count
     return 0
 
 

@@ -79,7 +79,8 @@ class ConsumerGroup:
         #: The current pending entry, set by `select_pending` and `next_pending`.
         self.current_pending_id = 0
         self.current_entry_owner = self.xnack_placeholder
-        self.current_delivered_at_ms = self.current_delivery_count = 0
+        self.current_delivered_at_ms = 0
+        self.current_delivery_count = 0
         self._idle_entry_iterator: Iterator[StreamId] = iter(())
         self._seek_range: tuple[StreamId, StreamId, Consumer | None] = 1, 0, None
 

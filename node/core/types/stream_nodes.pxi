@@ -40,8 +40,10 @@ cdef inline const char *next_number(const char *at, const char *end, int64_t *nu
 cdef const char *read_entry(IdBlock *node, const char *at, StreamEntry *entry) noexcept:
     """Read an entry and return the start of the next one, or NULL if it is corrupt."""
     cdef const char *end = node.at + node.size
-    cdef uint64_t milliseconds = <uint64_t>(node.first >> 64), sequence = <uint64_t>node.first
-    cdef int64_t number = 0, texts
+    cdef uint64_t milliseconds = <uint64_t>(node.first >> 64)
+    cdef uint64_t sequence = <uint64_t>node.first
+    cdef int64_t number = 0
+    cdef int64_t texts
     entry.at = at
     at = next_number(at, end, &entry.flags)
     at = next_number(at, end, &number)
@@ -57,7 +59,8 @@ cdef const char *read_entry(IdBlock *node, const char *at, StreamEntry *entry) n
         texts = 2 * number
     if at == NULL or not 0 <= number <= end - at:
         return NULL
-    entry.count, entry.texts = number, at
+    entry.count = number
+    entry.texts = at
     for _ in range(texts):
         at = next_element(at, end)
     at = next_number(at, end, &number)

@@ -69,12 +69,24 @@ cdef inline double distance_between(
     while steps:
         prefetch(ahead)
         if is_l2:
-            a, b, c, d = one[0] - other[0], one[1] - other[1], one[2] - other[2], one[3] - other[3]
-            a, b, c, d = a * a, b * b, c * c, d * d
+            a = one[0] - other[0]
+            b = one[1] - other[1]
+            c = one[2] - other[2]
+            d = one[3] - other[3]
+            a = a * a
+            b = b * b
+            c = c * c
+            d = d * d
         else:
-            a, b, c, d = one[0] * other[0], one[1] * other[1], one[2] * other[2], one[3] * other[3]
+            a = one[0] * other[0]
+            b = one[1] * other[1]
+            c = one[2] * other[2]
+            d = one[3] * other[3]
         sums[0], sums[1], sums[2], sums[3] = sums[0] + a, sums[1] + b, sums[2] + c, sums[3] + d
-        one, other, ahead, steps = one + 4, other + 4, ahead + VECTOR_STEP, steps - 1
+        one = one + 4
+        other = other + 4
+        ahead = ahead + VECTOR_STEP
+        steps = steps - 1
     a = (sums[0] + sums[1]) + (sums[2] + sums[3])
     cdef const float *floats = <const float *>&a
     cdef const double *doubles = <const double *>&a
@@ -86,7 +98,8 @@ cdef inline double distance_between(
 
 
 cdef float float_of_half(uint32_t bits) noexcept:
-    cdef int exponent = bits >> 10 & 31, mantissa = bits & 1023
+    cdef int exponent = bits >> 10 & 31
+    cdef int mantissa = bits & 1023
     cdef double size
     if exponent == 31:
         size = NAN if mantissa else INFINITY
@@ -131,8 +144,11 @@ cdef class Vectors:
 
     def __cinit__(self, uint16_t dimensions, bytes metric not None, *, bint is_wide):
         cdef size_t size = dimensions * (8 if is_wide else 4)
-        self.dimensions, self.is_wide, self.unused = dimensions, is_wide, []
-        self.is_l2, self.is_cosine = metric == b"L2", metric == b"COSINE"
+        self.dimensions = dimensions
+        self.is_wide = is_wide
+        self.unused = []
+        self.is_l2 = metric == b"L2"
+        self.is_cosine = metric == b"COSINE"
         self.row_bytes = VECTOR_START + (size + VECTOR_STEP - 1) // VECTOR_STEP * VECTOR_STEP
         self.block_rows = 1 + VECTOR_BLOCK_BYTES // self.row_bytes
 
@@ -206,10 +222,12 @@ cdef class Vectors:
         cdef bytes blocks = PyBytes_FromStringAndSize(self.blocks.at, self.blocks.size)
         cdef char **addresses = <char **>PyBytes_AS_STRING(blocks)
         cdef Neighbors near
-        near.size, near.count = 0, size if count is None else min(count, size)
+        near.size = 0
+        near.count = size if count is None else min(count, size)
         if not near.count:
             return {}
-        near.capacity, near.farthest = 2 * near.count, Neighbor(radius, newest + 1)
+        near.capacity = 2 * near.count
+        near.farthest = Neighbor(radius, newest + 1)
         near.found = <Neighbor *>malloc(near.capacity * sizeof(Neighbor))
         if near.found == NULL:
             raise MemoryError
@@ -225,7 +243,9 @@ cdef class Vectors:
     cdef void _compare(
             self, Neighbors *near, const char *query, char **blocks, size_t used,
             const uint32_t *selected_rows, size_t size, int64_t newest) noexcept nogil:
-        cdef size_t steps = self.row_bytes // VECTOR_STEP, index, row_index
+        cdef size_t steps = self.row_bytes // VECTOR_STEP
+        cdef size_t index
+        cdef size_t row_index
         cdef size_t lead = 1 + VECTOR_AHEAD_BYTES // self.row_bytes
         cdef const char *row
         cdef const char *ahead
@@ -270,7 +290,10 @@ cdef inline int64_t dot_product_int8(
         part = 0
         for index in range(64):
             part += one[index] * other[index]
-        total, one, other, size = total + part, one + 64, other + 64, size - 64
+        total = total + part
+        one = one + 64
+        other = other + 64
+        size = size - 64
     for index in range(size):
         total += one[index] * other[index]
     return total
@@ -290,7 +313,8 @@ cdef inline int64_t hamming_distance(
 
 def dot_products_with_rows(rows, bytes row not None, *, bint are_bits):
     cdef View view
-    cdef size_t size = len(row), index
+    cdef size_t size = len(row)
+    cdef size_t index
     cdef const int8_t *query = <const int8_t *>PyBytes_AS_STRING(row)
     cdef bytes widened = PyBytes_FromStringAndSize(NULL, size * sizeof(int16_t))
     cdef int16_t *wide = <int16_t *>PyBytes_AS_STRING(widened)
@@ -303,7 +327,8 @@ def dot_products_with_rows(rows, bytes row not None, *, bint are_bits):
         if not size or view.size % size or (are_bits and size % 8):
             raise ValueError("the row length is invalid for these vectors")
         result = PyBytes_FromStringAndSize(NULL, view.size // size * sizeof(float))
-        at, results = <const int8_t *>view.at, <float *>PyBytes_AS_STRING(result)
+        at = <const int8_t *>view.at
+        results = <float *>PyBytes_AS_STRING(result)
         with nogil:
             for index in range(view.size // size):
                 results[index] = (

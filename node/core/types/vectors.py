@@ -24,7 +24,8 @@ class Vectors:
         Components are 32-bit floats, or 64-bit floats if `is_wide` is set.
         """
         self._numpy = import_module("numpy")
-        self._dimensions, self._metric = dimensions, metric
+        self._dimensions = dimensions
+        self._metric = metric
         self._dtype = self._numpy.dtype("d" if is_wide else "f")
         self.row_bytes: int = 8 + dimensions * self._dtype.itemsize
         self._rows_per_block = 1 + _BLOCK_BYTES // self.row_bytes
@@ -62,7 +63,8 @@ class Vectors:
 
     def add(self, number: int, vector: bytes) -> int:
         """Store a vector returned by `parse_vector`, and return its row index."""
-        numpy, rows = self._numpy, self._rows_per_block
+        numpy = self._numpy
+        rows = self._rows_per_block
         row = numpy.frombuffer(vector, self._dtype).reshape(self._dimensions)
         row_index = (
             self._free_row_indexes.pop() if self._free_row_indexes else self._allocated_row_count
@@ -72,7 +74,8 @@ class Vectors:
                 (numpy.zeros(rows, "q"), numpy.zeros((rows, len(row)), self._dtype))
             )
         numbers, vectors = self._blocks[row_index // rows]
-        numbers[row_index % rows], vectors[row_index % rows] = number, row
+        numbers[row_index % rows] = number
+        vectors[row_index % rows] = row
         self._allocated_row_count = max(self._allocated_row_count, row_index + 1)
         return row_index
 
@@ -96,7 +99,8 @@ class Vectors:
         The result is sorted by distance, with older documents first on ties. `row_indexes` holds a
         4-byte index for each row to search, or is None to search all rows.
         """
-        numpy, blocks = self._numpy, [*self._blocks]
+        numpy = self._numpy
+        blocks = [*self._blocks]
         query = numpy.frombuffer(vector, self._dtype).reshape(self._dimensions)
         selected_rows = [slice(None)] * len(blocks)
         if row_indexes is not None:
@@ -114,7 +118,8 @@ class Vectors:
         is_match = (numbers > 0) & (numbers <= newest) & (distances <= radius)
         if count is not None and count < is_match.sum():
             is_match &= distances <= numpy.partition(distances[is_match], count)[count]
-        numbers, distances = numbers[is_match], distances[is_match]
+        numbers = numbers[is_match]
+        distances = distances[is_match]
         order = numpy.lexsort((numbers, distances))[:count]
         return dict(zip(numbers[order].tolist(), distances[order].tolist(), strict=True))
 
@@ -134,7 +139,8 @@ def dot_products_with_rows(rows: Any, row: bytes, *, are_bits: bool) -> bytes:
     numpy = import_module("numpy")
     if not row or (are_bits and len(row) % 8):
         raise ValueError("the row length is invalid for these vectors")
-    matrix, query = numpy.frombuffer(rows, "b").reshape(-1, len(row)), numpy.frombuffer(row, "b")
+    matrix = numpy.frombuffer(rows, "b").reshape(-1, len(row))
+    query = numpy.frombuffer(row, "b")
     counts = numpy.array([byte.bit_count() for byte in range(256)], "B")
     results = numpy.empty(len(matrix), "f")
     step = 1 + _BLOCK_BYTES // len(row)

@@ -127,8 +127,12 @@ cdef class ZSetOperation:
     # --- operations -------------------------------------------------------------------------------
 
     cdef ZSetValue union(self, bint is_stored):
-        cdef int64_t total = 0, found = 0, start, index
-        cdef uint64_t mask = 1, position
+        cdef int64_t total = 0
+        cdef int64_t found = 0
+        cdef int64_t start
+        cdef int64_t index
+        cdef uint64_t mask = 1
+        cdef uint64_t position
         cdef uint32_t *hash_table
         cdef ScoredMember *each
         cdef ScoredMember *known
@@ -147,7 +151,8 @@ cdef class ZSetOperation:
             start = found
             self._read(&self.sets[number], &self.members[start])
             for index in range(start, start + self.sets[number].size):
-                each, position = &self.members[index], self.members[index].hash & mask
+                each = &self.members[index]
+                position = self.members[index].hash & mask
                 while hash_table[position]:
                     known = &self.members[hash_table[position] - 1]
                     if known.hash == each.hash and slices_equal(known.text, each.text):
@@ -163,8 +168,10 @@ cdef class ZSetOperation:
 
     cdef int64_t _intersect(self, int64_t limit) except -1:
         """Collect the members of the smallest set that are in all others, and return the count."""
-        cdef int64_t found = 0, index
-        cdef double score, other = 0
+        cdef int64_t found = 0
+        cdef int64_t index
+        cdef double score
+        cdef double other = 0
         cdef int number
         qsort(self.sets, self.input_count, sizeof(WeightedSet), compare_sizes)
         self._allocate_members(self.sets[0].size)
@@ -190,7 +197,8 @@ cdef class ZSetOperation:
         return self._intersect(limit)
 
     cdef ZSetValue difference(self, bint is_stored):
-        cdef int64_t found = 0, index
+        cdef int64_t found = 0
+        cdef int64_t index
         cdef double other
         cdef int number
         self._allocate_members(self.sets[0].size)
@@ -224,7 +232,8 @@ cdef ZSetOperation operation_on_key_args(Call call, int first, int count):
     operation.sets = <WeightedSet *>malloc(count * sizeof(WeightedSet))
     if operation.sets == NULL:
         raise MemoryError
-    operation.limits, operation.values = call.store.encoding_limits, []
+    operation.limits = call.store.encoding_limits
+    operation.values = []
     for index in range(first, first + count):
         entry = call._find(index, &opened, True, True)
         value = ZSetValue() if entry == NULL else call.store.value_object(entry)

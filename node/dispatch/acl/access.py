@@ -61,7 +61,8 @@ def sufficient_key_access(command: CommandSpec) -> KeyAccess | None:
 
     Return None if the core can't find the keys, or if other arguments need permissions too.
     """
-    specs, first_key = command.key_specs, command.key_range[0]
+    specs = command.key_specs
+    first_key = command.key_range[0]
     if (
         first_key in (0, -1)
         or (first_key < 0 and len(specs) > 1)

@@ -79,7 +79,8 @@ class AclLog:
         entries = self._entries
         for index, earlier in enumerate(entries[:_GROUPING_SEARCH_ENTRIES_MAX]):
             if earlier.is_similar_to(entry):
-                earlier.client_info, earlier.updated_ms = client, now_ms
+                earlier.client_info = client
+                earlier.updated_ms = now_ms
                 earlier.count += 1
                 entries.insert(0, entries.pop(index))
                 return

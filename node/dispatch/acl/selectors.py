@@ -151,7 +151,8 @@ class Selector:
     def _add_key_pattern(self, rule: bytes) -> None:
         if self.has_all_keys:
             raise _pattern_after_wildcard_error("allkeys", "resetkeys", "patterns")
-        access, start = READ_WRITE, 1
+        access = READ_WRITE
+        start = 1
         if rule[:1] == b"%":
             access, start = _parse_access_prefix(rule)
         pattern = rule[start:]
@@ -170,7 +171,8 @@ class Selector:
 
     def _reset_commands(self, allowed: Sequence[str] | frozenset[str], *, has_all: bool) -> None:
         self.allowed_commands = set(allowed)
-        self.has_all_commands = self.allows_future_commands = has_all
+        self.has_all_commands = has_all
+        self.allows_future_commands = has_all
         self.allowed_first_args.clear()
         self.command_rules.clear()
 
@@ -254,7 +256,8 @@ class Selector:
 
     def describe(self) -> bytes:
         """Format all rules so that they can be parsed again."""
-        keys, channels = self.describe_keys(), self.describe_channels()
+        keys = self.describe_keys()
+        channels = self.describe_channels()
         if not self.has_all_channels:
             channels = b"resetchannels " + channels if channels else b"resetchannels"
         # Omit this rule if there is no restriction, because Redis doesn't support it.
@@ -316,11 +319,12 @@ class Selector:
     def _matchers_for(self, access: KeyAccess) -> list[KeyMatcher]:
         matchers = self._key_matchers.get(access)
         if matchers is None:
-            matchers = self._key_matchers[access] = [
+            matchers = [
                 compile_glob(pattern)
                 for pattern, granted in self.key_patterns.items()
                 if granted & access == access
             ]
+            self._key_matchers[access] = matchers
         return matchers
 
     def _allows_keys_fast_path(self, command: Command, args: Sequence[bytes]) -> bool:

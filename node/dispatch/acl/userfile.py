@@ -88,7 +88,8 @@ def _parse_user_line(
         return [b"'%b: username '%b' contains invalid characters. " % (location, name)]
     if name in users:
         return [b"WARNING: Duplicate user '%b' found on line %d. " % (name, line_number)]
-    user = users[name] = User(name, all_channels_by_default=all_channels_by_default)
+    user = User(name, all_channels_by_default=all_channels_by_default)
+    users[name] = user
     try:
         rules = merge_selector_args(tokens[2:])
     except UnmatchedParenthesisError:

@@ -104,7 +104,8 @@ class Member:
             and now - state.started_at > state.max_promise_ms
         ):
             # Promises made under a previous, longer timeout have expired.
-            state.max_promise_ms, turn.must_save = state.promise_ms, True
+            state.max_promise_ms = state.promise_ms
+            turn.must_save = True
         if state.role is Role.PRIMARY:
             leader.on_tick(turn)
         else:
@@ -121,7 +122,8 @@ class Member:
     ) -> Outputs:
         """Record that the log has grown to `end`, and add any new shard records."""
         turn = self._start_turn(now)
-        state, primary_state = turn.state, turn.state.primary_state
+        state = turn.state
+        primary_state = turn.state.primary_state
         state.log_end = end
         if config_entries:
             state.config_history += config_entries
@@ -194,8 +196,12 @@ class Member:
         """Record that a full sync has replaced the log and has been written to the file."""
         turn = self._start_turn(now)
         state = turn.state
-        state.config_history, state.log_end, state.written_offset = history, end, end
-        state.is_attached_to_primary, state.is_in_full_sync, turn.must_save = True, False, True
+        state.config_history = history
+        state.log_end = end
+        state.written_offset = end
+        state.is_attached_to_primary = True
+        state.is_in_full_sync = False
+        turn.must_save = True
         state.is_reloading = False
         follower.acknowledge_written_offset(turn)
         return turn.take_outputs()
@@ -204,8 +210,10 @@ class Member:
         """Change the timeout T."""
         turn = self._start_turn(now)
         state = turn.state
-        state.timeout_ms, state.started_at = timeout_ms, now
-        state.max_promise_ms, turn.must_save = max(state.max_promise_ms, state.promise_ms), True
+        state.timeout_ms = timeout_ms
+        state.started_at = now
+        state.max_promise_ms = max(state.max_promise_ms, state.promise_ms)
+        turn.must_save = True
         return turn.take_outputs()
 
     def mark_log_incomplete(self, now: int) -> Outputs:
@@ -229,12 +237,14 @@ class Member:
 
     def set_node_and_shard_id(self, node_id: NodeId, shard_id: str) -> None:
         """Set the node ID and the shard ID."""
-        self.state.node_id, self.state.shard_id = node_id, shard_id
+        self.state.node_id = node_id
+        self.state.shard_id = shard_id
 
     def reset_term(self, promised_term: int) -> None:
         """Reset the term before joining a shard, as a foreign term could depose its primary."""
         assert not self.state.shard_id
-        self.state.promised_term = self.state.term = promised_term
+        self.state.promised_term = promised_term
+        self.state.term = promised_term
 
     # --- operator actions -------------------------------------------------------------------------
 
@@ -321,7 +331,8 @@ class Member:
     @property
     def is_config_committed(self) -> bool:
         """Whether this is a primary whose latest shard record is committed."""
-        state, primary_state = self.state, self.state.primary_state
+        state = self.state
+        primary_state = self.state.primary_state
         return (
             primary_state is not None
             and 0 < state.config_history[-1].end_offset <= primary_state.commit_offset
@@ -353,7 +364,8 @@ class Member:
     @property
     def has_stopping_member(self) -> bool:
         """Whether this is a primary and another member has announced its shutdown."""
-        primary_state, config = self.state.primary_state, self.state.config
+        primary_state = self.state.primary_state
+        config = self.state.config
         if primary_state is None or config is None:
             return False
         followers = filter(None, map(primary_state.followers.get, config.members))

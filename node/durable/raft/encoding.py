@@ -77,37 +77,30 @@ def encode_config_entry(entry: ConfigEntry) -> list[str]:
 def encode_hard_state(hard_state: HardState) -> list[str]:
     """Encode a member's persistent state."""
     return [
-        *(
-            "promised",
-            str(hard_state.promised_term),
-            "position",
-            encode_number_pair(hard_state.min_log_position),
-        ),
-        *(
-            "incomplete",
-            str(int(hard_state.is_log_incomplete)),
-            "syncs",
-            str(int(hard_state.requires_fsync)),
-        ),
-        *("promise-ms", str(hard_state.max_promise_ms)),
+        "promised",
+        str(hard_state.promised_term),
+        "position",
+        encode_number_pair(hard_state.min_log_position),
+        "incomplete",
+        str(int(hard_state.is_log_incomplete)),
+        "syncs",
+        str(int(hard_state.requires_fsync)),
+        "promise-ms",
+        str(hard_state.max_promise_ms),
     ]
 
 
 def encode_witness_state(witness_state: WitnessState) -> list[str]:
     """Encode a witness's persistent state."""
     return [
-        *(
-            "since",
-            encode_number_pair(witness_state.appointed_in_version),
-            "promised",
-            str(witness_state.promised_term),
-        ),
-        *(
-            "notice",
-            str(witness_state.update_number),
-            "ahead",
-            witness_state.ahead_node_id or NONE_PLACEHOLDER,
-        ),
+        "since",
+        encode_number_pair(witness_state.appointed_in_version),
+        "promised",
+        str(witness_state.promised_term),
+        "notice",
+        str(witness_state.update_number),
+        "ahead",
+        witness_state.ahead_node_id or NONE_PLACEHOLDER,
     ]
 
 
@@ -152,7 +145,8 @@ def parse_shard_config(tokens: Sequence[str]) -> ShardConfig:
 def parse_config_entry(tokens: Sequence[str]) -> ConfigEntry:
     """Parse a shard record together with its offsets in the log."""
     values = _NameValuePairs(tokens[:4])
-    begin, end = values.take("begin", parse_number), values.take("end", parse_number)
+    begin = values.take("begin", parse_number)
+    end = values.take("end", parse_number)
     values.check_all_consumed()
     return ConfigEntry(begin, end, parse_shard_config(tokens[4:]))
 
@@ -176,7 +170,8 @@ def parse_witness_state(tokens: Sequence[str]) -> WitnessState:
     values = _NameValuePairs(tokens)
     since = ConfigVersion(*values.take("since", parse_number_pair))
     promised = values.take("promised", parse_number)
-    update_number, ahead = values.take("notice", parse_number), values.take("ahead", parse_id)
+    update_number = values.take("notice", parse_number)
+    ahead = values.take("ahead", parse_id)
     values.check_all_consumed()
     return WitnessState(
         since, promised, update_number, None if ahead == NONE_PLACEHOLDER else ahead

@@ -39,11 +39,15 @@ def on_heartbeat(turn: MemberTurn, sender: NodeId, message: Heartbeat) -> None:
         if state.primary_state is not None:
             step_down(turn)
         state.follow(sender)
-        state.role, state.term, state.attach_retry_at = Role.FOLLOWER, message.term, turn.now
+        state.role = Role.FOLLOWER
+        state.term = message.term
+        state.attach_retry_at = turn.now
     state.votes.clear()
-    state.failed_elections, state.is_witness_acked = 0, message.is_witness_acked
+    state.failed_elections = 0
+    state.is_witness_acked = message.is_witness_acked
     if message.term > state.promised_term:
-        state.promised_term, turn.must_save = message.term, True
+        state.promised_term = message.term
+        turn.must_save = True
     state.own_promise_expires_at = max(state.own_promise_expires_at, turn.now + state.promise_ms)
     state.next_election_at = turn.jittered_deadline(8) + state.timeout_ms
     _drop_link_if_stalled(turn, message)
@@ -80,7 +84,8 @@ def _drop_link_if_stalled(turn: MemberTurn, message: Heartbeat) -> None:
         or progress != state.last_progress_offset
         or not (is_due and state.is_attached_to_primary and state.log_end)
     ):
-        state.last_progress_offset, state.last_progress_at = progress, turn.now
+        state.last_progress_offset = progress
+        state.last_progress_at = turn.now
     elif turn.now - state.last_progress_at > state.timeout_ms:
         state.reset_replication_link()
         turn.emit(Stalled())
@@ -97,7 +102,8 @@ def request_replication(turn: MemberTurn, *, copies_all: bool) -> None:
     """Request the missing part of the log from the primary, or a full sync."""
     state = turn.state
     if state.primary_id is not None:
-        state.is_in_full_sync, state.attach_retry_at = copies_all, turn.now + state.timeout_ms
+        state.is_in_full_sync = copies_all
+        state.attach_retry_at = turn.now + state.timeout_ms
         ends = () if copies_all else term_end_positions(state.config_history, state.log_end)
         turn.send(state.primary_id, AttachRequest(state.term, ends))
 
@@ -136,7 +142,8 @@ def acknowledge_written_offset(turn: MemberTurn) -> None:
     # could be elected.
     syncs = state.requires_fsync and not state.is_witness_acked
     if is_complete and (state.is_log_incomplete or state.requires_fsync != syncs):
-        state.is_log_incomplete, state.requires_fsync = False, syncs
+        state.is_log_incomplete = False
+        state.requires_fsync = syncs
         turn.must_save = True
         turn.emit(CaughtUp())
     # Only acknowledge what is in the file. Entries that are only in memory could be lost.

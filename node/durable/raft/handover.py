@@ -29,7 +29,8 @@ def serves_slot(state: MemberState, slot: int) -> bool:
 
 def served_slots(state: MemberState) -> int:
     """Return the slots that this node serves."""
-    primary_state, config = state.primary_state, state.config
+    primary_state = state.primary_state
+    config = state.config
     return (
         0
         if primary_state is None or config is None
@@ -69,7 +70,9 @@ def on_offer(turn: MemberTurn, sender: NodeId, message: HandoverOffer) -> None:
     """Accept or decline slots from another shard. Duplicate offers are idempotent."""
     if not is_config_committed(turn):
         return
-    config, handover, source_shard = turn.config, message.handover, message.source_shard
+    config = turn.config
+    handover = message.handover
+    source_shard = message.source_shard
     receipt = config.receipt_for(source_shard)
     if is_new_handover(receipt, handover):
         is_accepted = turn.slot_imports.has_all_migrated_keys(handover.key_copy_id)

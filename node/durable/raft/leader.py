@@ -44,7 +44,8 @@ def has_lease(state: MemberState, now: int) -> bool:
 
 def may_commit_alone(state: MemberState) -> bool:
     """Return whether the witness only votes for this node, which may then run alone."""
-    config, primary_state = state.config, state.primary_state
+    config = state.config
+    primary_state = state.primary_state
     if primary_state is None or config is None or config.witness is None:
         return False
     return primary_state.is_witness_acked and primary_state.witness_update == (
@@ -60,7 +61,8 @@ def value_reached_by_quorum(
     value_of: Callable[[FollowerProgress], int],
 ) -> int:
     """Return the highest value that a quorum of the members in `config` has reached."""
-    followers, reached = turn.primary_state.followers, []
+    followers = turn.primary_state.followers
+    reached = []
     for member in config.members:
         if member == turn.state.node_id:
             reached.append(own_value)
@@ -81,7 +83,8 @@ def update_commit_and_lease(turn: MemberTurn) -> None:
 
 def advance_commit(turn: MemberTurn) -> None:
     """Advance the commit offset after an `Ack` or a write to the local AOF."""
-    state, primary_state = turn.state, turn.primary_state
+    state = turn.state
+    primary_state = turn.primary_state
     if not state.config_history:
         # A node that founds a shard syncs its AOF before it appends the first shard record.
         return
@@ -101,7 +104,8 @@ def advance_commit(turn: MemberTurn) -> None:
         is_current_term = primary_state.commit_offset > 0 or _term_at(state, offset) == state.term
         if not turn.assert_rule(is_current_term, "commit only entries of the current term"):
             return
-        primary_state.commit_offset, primary_state.commit_pending_since = offset, turn.now
+        primary_state.commit_offset = offset
+        primary_state.commit_pending_since = turn.now
     if primary_state.commit_offset >= state.log_end:
         primary_state.commit_pending_since = None
     elif primary_state.commit_pending_since is None:
@@ -127,7 +131,8 @@ def is_config_committed(turn: MemberTurn) -> bool:
 
     This ensures that the quorums before and after each change overlap.
     """
-    state, primary_state = turn.state, turn.state.primary_state
+    state = turn.state
+    primary_state = turn.state.primary_state
     return (
         primary_state is not None
         and turn.record_to_append is None
@@ -157,7 +162,8 @@ def partner_progress(turn: MemberTurn) -> FollowerProgress:
 
 def is_lagging(turn: MemberTurn, progress: FollowerProgress) -> bool:
     """Return whether a node is unresponsive or its acknowledgment is overdue."""
-    timeout_ms, followers = turn.state.timeout_ms, turn.primary_state.followers
+    timeout_ms = turn.state.timeout_ms
+    followers = turn.primary_state.followers
     if any(followers.get(node_id) is progress for node_id in turn.state.unreachable_ids):
         return True
     # A new primary waits less, because the other node is often the failed primary.
@@ -276,7 +282,8 @@ def _end_catch_up_round(turn: MemberTurn, progress: FollowerProgress, last_ms: i
 def start_ack_wait(turn: MemberTurn, progress: FollowerProgress) -> None:
     """Start waiting for the next acknowledgment if the log has grown."""
     if progress.ack_awaited_since is None and progress.match_offset < turn.state.log_end:
-        progress.awaited_offset, progress.ack_awaited_since = turn.state.log_end, turn.now
+        progress.awaited_offset = turn.state.log_end
+        progress.ack_awaited_since = turn.now
 
 
 # --- timers ---------------------------------------------------------------------------------------
@@ -284,7 +291,8 @@ def start_ack_wait(turn: MemberTurn, progress: FollowerProgress) -> None:
 
 def on_tick(turn: MemberTurn) -> None:
     """Send heartbeats, and step down if the quorum is lost or writes can't commit."""
-    state, primary_state = turn.state, turn.primary_state
+    state = turn.state
+    primary_state = turn.primary_state
     update_commit_and_lease(turn)
     if state.requires_fsync and _every_commit_has_two_copies(turn):
         state.requires_fsync = False
@@ -306,7 +314,8 @@ def on_tick(turn: MemberTurn) -> None:
 
 def _every_commit_has_two_copies(turn: MemberTurn) -> bool:
     """Return whether this primary can't commit alone. Only then may it stop syncing each write."""
-    config, primary_state = turn.config, turn.primary_state
+    config = turn.config
+    primary_state = turn.primary_state
     if config.quorum == 1 or not is_config_committed(turn):
         return False
     if config.witness is None:
@@ -317,7 +326,8 @@ def _every_commit_has_two_copies(turn: MemberTurn) -> bool:
 
 def send_heartbeats(turn: MemberTurn) -> None:
     """Send a heartbeat to each member and learner, to renew the lease."""
-    state, primary_state = turn.state, turn.primary_state
+    state = turn.state
+    primary_state = turn.primary_state
     primary_state.next_heartbeat_at = turn.now + min(
         state.timeout_ms // 8, HEARTBEAT_INTERVAL_MAX_MS
     )
@@ -336,7 +346,8 @@ def send_heartbeats(turn: MemberTurn) -> None:
 
 def has_lost_quorum(turn: MemberTurn) -> bool:
     """Return whether a quorum has failed to reply within the timeout (Raft's CheckQuorum)."""
-    state, primary_state = turn.state, turn.primary_state
+    state = turn.state
+    primary_state = turn.primary_state
     if may_commit_alone(state):
         return False
     # The lease is shorter than the timeout, and replies can be confirmed without one.
@@ -352,7 +363,8 @@ def _electable_members(turn: MemberTurn) -> list[NodeId]:
 
     The list is empty if they can't form a quorum without this node.
     """
-    primary_state, config = turn.primary_state, turn.config
+    primary_state = turn.primary_state
+    config = turn.config
     electable = [
         node_id
         for node_id, progress in primary_state.followers.items()
@@ -428,6 +440,8 @@ def step_down(turn: MemberTurn) -> None:
     """Become a follower. The node may vote immediately, as it no longer serves requests."""
     state = turn.state
     turn.emit(SteppedDown(state.term))
-    state.role, state.primary_state = Role.FOLLOWER, None
+    state.role = Role.FOLLOWER
+    state.primary_state = None
     state.follow(None)
-    state.own_promise_expires_at, state.next_election_at = NEVER, turn.jittered_deadline(8)
+    state.next_election_at = turn.jittered_deadline(8)
+    state.own_promise_expires_at = NEVER

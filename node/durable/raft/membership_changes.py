@@ -85,8 +85,11 @@ def become_sole_member(turn: MemberTurn, slots: int) -> None:
         step_down(turn)
     state.follow(None)
     state.promised_term = state.term = max(state.highest_seen_term, state.promised_term) + 1
-    state.role, state.primary_state = Role.PRIMARY, PrimaryState(turn.now, learners=former)
-    state.is_log_incomplete, state.requires_fsync, turn.must_save = False, True, True
+    state.role = Role.PRIMARY
+    state.primary_state = PrimaryState(turn.now, learners=former)
+    state.is_log_incomplete = False
+    state.requires_fsync = True
+    turn.must_save = True
     state.is_reloading = False
     turn.emit(BecamePrimary(state.term))
     if state.config is None:
@@ -136,14 +139,16 @@ def _add_member(turn: MemberTurn, node_id: NodeId) -> str | None:
 
 
 def _remove_member(turn: MemberTurn, node_id: NodeId) -> str | None:
-    state, config = turn.state, turn.config
+    state = turn.state
+    config = turn.config
     if node_id == state.node_id:
         return "the primary cannot remove itself: let another member take over first"
     if node_id not in config.members:
         return "that node is not a member"
     remaining_members = tuple(member for member in config.members if member != node_id)
     if len(remaining_members) == 1 and not state.requires_fsync:
-        state.requires_fsync = turn.must_save = True
+        state.requires_fsync = True
+        turn.must_save = True
     if config.witness is None:
         return _apply_if_quorum_reachable(turn, members=remaining_members)
     if not may_commit_alone(state):

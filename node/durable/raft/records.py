@@ -115,7 +115,8 @@ def term_end_positions(history: ConfigHistory, end: int) -> tuple[LogPosition, .
     ends = []
     for index, entry in enumerate(history):
         is_last = index + 1 == len(history)
-        term, until = entry.config.version.term, end if is_last else history[index + 1].start_offset
+        term = entry.config.version.term
+        until = end if is_last else history[index + 1].start_offset
         if is_last or history[index + 1].config.version.term != term:
             ends.append(LogPosition(term, until))
     return tuple(ends)

@@ -46,7 +46,8 @@ def on_tick(turn: MemberTurn) -> None:
 
 def _update_disputed_slots(turn: MemberTurn) -> None:
     """Drop resolved or expired conflicts, and report any change."""
-    primary_state, disputed = turn.primary_state, 0
+    primary_state = turn.primary_state
+    disputed = 0
     for node_id, (slots, received_at) in [*primary_state.conflicting_primaries.items()]:
         shared = slots & turn.config.slots
         if shared and turn.now - received_at <= turn.state.timeout_ms:

@@ -188,14 +188,15 @@ class MemberState:
 
     def follow(self, primary_id: NodeId | None) -> None:
         """Switch to another primary, or to none."""
-        self.primary_id, self.may_stop = primary_id, False
+        self.primary_id = primary_id
+        self.may_stop = False
         self.reset_replication_link()
 
     def reset_replication_link(self) -> None:
         """Reset the state of the replication link."""
-        self.is_attached_to_primary = self.is_link_accepted_by_primary = self.is_in_full_sync = (
-            False
-        )
+        self.is_attached_to_primary = False
+        self.is_link_accepted_by_primary = False
+        self.is_in_full_sync = False
 
     @property
     def has_replication_link(self) -> bool:

@@ -156,7 +156,8 @@ class MemberTurn:
 
     def append_config(self, **changes: Any) -> str | None:
         """Write the next shard record, with these fields changed. Return an error, or None."""
-        last, primary_state = self.state.config_history[-1], self.primary_state
+        last = self.state.config_history[-1]
+        primary_state = self.primary_state
         may_append = (
             primary_state.term_start_offset is None
             or last.end_offset <= primary_state.commit_offset

@@ -48,13 +48,15 @@ def start_pre_vote(turn: MemberTurn) -> None:
         # A reloading node can still vote, but as the primary it would serve data that doesn't
         # match its log.
         return
-    state.role, state.votes = Role.FOLLOWER, {state.node_id}
+    state.votes = {state.node_id}
+    state.role = Role.FOLLOWER
     state.next_election_at = turn.jittered_deadline(4) + state.timeout_ms // 16
     _request_votes(turn, 0)
 
 
 def _request_votes(turn: MemberTurn, term: int) -> None:
-    state, config = turn.state, turn.config
+    state = turn.state
+    config = turn.config
     for voter in config.voters:
         if voter != state.node_id:
             since = witness_appointment_version(config, voter)
@@ -84,7 +86,8 @@ def on_timeout_now(turn: MemberTurn, sender: NodeId, message: TimeoutNow) -> Non
     """
     state = turn.state
     if sender == state.primary_id and message.term == state.term:
-        state.resigned_primary_term, state.own_promise_expires_at = message.term, NEVER
+        state.resigned_primary_term = message.term
+        state.own_promise_expires_at = NEVER
         start_pre_vote(turn)
 
 
@@ -99,16 +102,21 @@ def on_vote(turn: MemberTurn, sender: NodeId, message: Vote) -> None:
 
 
 def _count_votes(turn: MemberTurn) -> None:
-    state, config = turn.state, turn.config
+    state = turn.state
+    config = turn.config
     if len(state.votes.intersection(config.voters)) < config.quorum:
         return
     if state.role is Role.CANDIDATE:
-        state.role, state.primary_state, state.votes = Role.PRIMARY, PrimaryState(turn.now), set()
-        state.resigned_primary_term = state.failed_elections = 0
+        state.role = Role.PRIMARY
+        state.primary_state = PrimaryState(turn.now)
+        state.votes = set()
+        state.resigned_primary_term = 0
+        state.failed_elections = 0
         turn.emit(BecamePrimary(state.term))
         turn.append_config()
     else:
-        state.role, state.votes = Role.CANDIDATE, {state.node_id}
+        state.votes = {state.node_id}
+        state.role = Role.CANDIDATE
         state.promised_term = state.term = max(state.highest_seen_term, state.promised_term) + 1
         state.follow(None)
         # The pre-vote succeeded, so it is worth waiting longer for votes on slow links.
@@ -163,9 +171,11 @@ def grant_or_refuse_vote(turn: MemberTurn, candidate: NodeId, message: VoteReque
             step_down(turn)
         # Stop following the old primary, to avoid acknowledging writes the candidate doesn't have.
         state.promised_term = state.term = message.term
-        state.role, state.votes = Role.FOLLOWER, set()
+        state.role = Role.FOLLOWER
+        state.votes = set()
         state.follow(None)
-        state.own_promise_expires_at, state.next_election_at = NEVER, _election_deadline(turn)
+        state.next_election_at = _election_deadline(turn)
+        state.own_promise_expires_at = NEVER
         turn.must_save = True
         turn.emit(VotedFor(message.term, candidate))
     elif not message.is_pre_vote:

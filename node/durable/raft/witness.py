@@ -118,7 +118,9 @@ def is_update_current(witness_state: WitnessState, update: WitnessUpdate) -> boo
 
 def on_tick(turn: MemberTurn) -> None:
     """Start or stop running alone, and resend the last update until it is acknowledged."""
-    state, primary_state, witness = turn.state, turn.primary_state, turn.config.witness
+    state = turn.state
+    primary_state = turn.primary_state
+    witness = turn.config.witness
     if witness is None:
         return
     partner = partner_progress(turn)
@@ -163,25 +165,29 @@ def has_partner_caught_up(turn: MemberTurn, partner: FollowerProgress) -> bool:
 def _update_witness(
     turn: MemberTurn, ahead_node_id: NodeId | None, appointed_in: ConfigVersion
 ) -> None:
-    state, primary_state = turn.state, turn.primary_state
+    state = turn.state
+    primary_state = turn.primary_state
     if primary_state.witness_update == (ahead_node_id, appointed_in):
         return
     primary_state.witness_update = (ahead_node_id, appointed_in)
     primary_state.is_witness_acked = False
     primary_state.witness_update_number += 1
     if ahead_node_id is not None and not state.requires_fsync:
-        state.requires_fsync = turn.must_save = True
+        state.requires_fsync = True
+        turn.must_save = True
 
 
 def on_witness_ack(turn: MemberTurn, sender: NodeId, message: WitnessAck) -> None:
     """Handle the witness's confirmation that it has saved an update."""
-    state, primary_state = turn.state, turn.state.primary_state
+    state = turn.state
+    primary_state = turn.state.primary_state
     if primary_state is None or (message.term, message.update_number) != (
         state.term,
         primary_state.witness_update_number,
     ):
         return
-    primary_state.is_witness_acked, primary_state.witness_acked_at = True, turn.now
+    primary_state.is_witness_acked = True
+    primary_state.witness_acked_at = turn.now
     update_commit_and_lease(turn)
     # If this was the reply to a probe, writes are waiting for the next update.
     on_tick(turn)

@@ -49,7 +49,8 @@ def _read_indexes_and_values(cursor: Cursor) -> Iterator[SavedPart | LongStringH
     while count:
         start = cursor.buffer_index
         try:
-            index, element = cursor.read_length(), _read_element(cursor)
+            index = cursor.read_length()
+            element = _read_element(cursor)
         except IncompleteDataError as failure:
             need = cursor.rewind_and_request_input(failure, start)
         else:
@@ -64,7 +65,8 @@ def _read_indexes_and_values(cursor: Cursor) -> Iterator[SavedPart | LongStringH
 
 def _read_header(cursor: Cursor) -> tuple[int, int]:
     """Read the number of elements, and the array's own cursor."""
-    count, has_inserted = cursor.read_length(), cursor.read_length()
+    count = cursor.read_length()
+    has_inserted = cursor.read_length()
     if has_inserted > 1:
         raise CorruptDataError("array has an invalid cursor")
     # Redis stores the cursor minus one, with wraparound.

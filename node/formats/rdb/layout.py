@@ -61,7 +61,9 @@ def encode_dataset(
         parts.append(part)
         size += len(part)
         if size >= chunk_bytes:
-            chunk, parts, size = b"".join(parts), [], 0
+            chunk = b"".join(parts)
+            parts = []
+            size = 0
             layout.update_checksum(chunk)
             yield chunk
     chunk = b"".join(parts)

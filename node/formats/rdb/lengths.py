@@ -111,7 +111,9 @@ class Cursor:
             self._recording_start_index = 0
         rest = self.data[self.buffer_index : self.end]
         self.data = b"".join([rest, *chunks] if rest else chunks)
-        self.buffer_start_offset, self.buffer_index, self.end = self.position, 0, len(self.data)
+        self.buffer_start_offset = self.position
+        self.buffer_index = 0
+        self.end = len(self.data)
 
     def start_recording(self) -> None:
         """Keep all input from here on, so that it can be read again."""
@@ -122,7 +124,8 @@ class Cursor:
         assert self._recording_start_index is not None
         earlier = self._recorded_chunks
         latest = chunks_of(self.data, self._recording_start_index, self.buffer_index)
-        self._recorded_chunks = self._recording_start_index = None
+        self._recorded_chunks = None
+        self._recording_start_index = None
         return latest if earlier is None else chain(earlier.drain(), latest)
 
     def read_bytes(self, count: int) -> bytes:
@@ -199,7 +202,8 @@ class Cursor:
         """Read a short string, or the header of a long one, which `read_string_chunks` must read
         next.
         """
-        start, first = self.buffer_index, self.read_byte()
+        start = self.buffer_index
+        first = self.read_byte()
         if first == LZF_STRING_MARKER:
             size, compressed_size = self._read_compressed_sizes()
             if size > MAX_UNCHUNKED_STRING_BYTES:

@@ -48,7 +48,8 @@ def pack_into_listpacks(texts: Iterable[bytes], max_bytes: int) -> Iterator[tupl
         size += len(element)
         if elements and size > max_bytes:
             yield False, build_listpack(elements)
-            elements, size = [], len(element)
+            elements = []
+            size = len(element)
         if len(text) > max_bytes:
             yield True, text
             size = 0

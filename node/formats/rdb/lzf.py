@@ -37,7 +37,8 @@ class Decompressor:
         """Return the output of all tokens that `chunk` completes."""
         if not self._remaining_bytes:
             raise CorruptDataError("compressed string is corrupt")
-        data, window = self._incomplete_token + chunk, self._window
+        data = self._incomplete_token + chunk
+        window = self._window
         text, used = lzf_decompress(data, self._remaining_bytes, window)
         if used < 0:
             raise CorruptDataError("compressed string is corrupt")

@@ -104,9 +104,11 @@ def _maybe_decode_short_string(payload: bytes, end: int) -> bytes | None:
         return None
     first = payload[1]
     if first < 0x40:
-        start, size = 2, first
+        start = 2
+        size = first
     elif first < 0x80:
-        start, size = 3, (first & 0x3F) << 8 | payload[2]
+        start = 3
+        size = (first & 0x3F) << 8 | payload[2]
     else:
         return None
     return payload[start:end] if start + size == end else None
@@ -150,7 +152,8 @@ def decode_key_untrusted(
 
     Return its name, value, expiration time and end. Raise `CorruptSnapshotError` if it is invalid.
     """
-    cursor, expire_at_ms = Cursor(data, start, len(data)), None
+    cursor = Cursor(data, start, len(data))
+    expire_at_ms = None
     try:
         if (code := cursor.read_byte()) == opcodes.EXPIRE_MS:
             expire_at_ms, code = cursor.read_unix_time_ms(), cursor.read_byte()

@@ -86,7 +86,9 @@ class SnapshotReader:
 
     def close(self) -> None:
         """Free an incomplete value now, even if a traceback still refers to this reader."""
-        self._value_reader, self._cursor, self._pending_chunks = None, Cursor(b""), []
+        self._value_reader = None
+        self._cursor = Cursor(b"")
+        self._pending_chunks = []
 
     def _parse_available(self) -> None:
         cursor = self._cursor
@@ -158,7 +160,8 @@ class SnapshotReader:
     def _read_header(self, cursor: Cursor) -> None:
         header = cursor.read_bytes(opcodes.HEADER_BYTES)
         cursor.buffer_index = 0
-        self.version = version = opcodes.parse_header_version(header)
+        version = opcodes.parse_header_version(header)
+        self.version = version
         cursor.buffer_index = opcodes.HEADER_BYTES
         self._has_read_header = True
         self._sink.on_version(version)
@@ -287,7 +290,8 @@ class SnapshotReader:
 
     def _pass_value_to_sink(self, result: Any) -> None:
         """Pass the result of the completed steps to the sink."""
-        sink, (key, type_number, start) = self._sink, self._current_key_type_and_offset
+        sink = self._sink
+        (key, type_number, start) = self._current_key_type_and_offset
         if key is None:
             sink.on_module_skipped(result, None)
             return

@@ -61,7 +61,8 @@ def _read_node(stream: StreamValue, cursor: Cursor) -> None:
     key = cursor.read_string()
     if len(key) != _ID_BYTES:
         raise CorruptDataError("stream node key is not a valid ID")
-    first_id, node = int.from_bytes(key), cursor.read_string()
+    first_id = int.from_bytes(key)
+    node = cursor.read_string()
     if not (stream.add_listpack(first_id, node) or stream.add_listpack(first_id, normalize(node))):
         raise CorruptDataError("stream node is corrupt or out of order")
 
@@ -175,7 +176,8 @@ def _read_group(cursor: Cursor, type_number: int, stream: StreamValue) -> Increm
 def _read_consumer(
     stream: StreamValue, group: ConsumerGroup, type_number: int, cursor: Cursor
 ) -> Consumer:
-    name, seen_ms = cursor.read_string(), cursor.read_unix_time_ms()
+    name = cursor.read_string()
+    seen_ms = cursor.read_unix_time_ms()
     active_ms = cursor.read_unix_time_ms() if type_number >= STREAM_3 else seen_ms
     consumer = stream.create_consumer(group, name, seen_ms)
     if consumer is None:
@@ -188,7 +190,8 @@ class _PendingEntriesReader:
     """Reads the pending entries of a group, which are listed before their owners."""
 
     def __init__(self, stream: StreamValue, group: ConsumerGroup) -> None:
-        self._stream, self._group = stream, group
+        self._stream = stream
+        self._group = group
         #: Owns the entries in the meantime. A dict would take several times the stream's memory.
         self.placeholder_consumer = Consumer(b"", 0)
 
@@ -201,7 +204,8 @@ class _PendingEntriesReader:
         self._stream.assign_pending(self._group, entry_id, self.placeholder_consumer, at_ms, count)
 
     def read_consumer_pending_entry(self, consumer: Consumer, cursor: Cursor) -> None:
-        group, entry_id = self._group, cursor.read_stream_id()
+        group = self._group
+        entry_id = cursor.read_stream_id()
         if (
             not group.select_pending(entry_id)
             or group.current_entry_owner is not self.placeholder_consumer

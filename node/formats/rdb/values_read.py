@@ -41,7 +41,9 @@ _Reader = Callable[[Cursor, int, CollectionLimits], IncrementalRead[LoadedValue]
 _DUPLICATE_FIELD_MESSAGE: Final = "hash has a duplicate field"
 _MAX_FIELD_EXPIRE_AT_MS: Final = (1 << 48) - 2
 #: Before Redis 4.0, a score starts with either its length or one of these markers.
-_SCORE_NAN_MARKER, _SCORE_INF_MARKER, _SCORE_MINUS_INF_MARKER = 253, 254, 255
+_SCORE_NAN_MARKER = 253
+_SCORE_INF_MARKER = 254
+_SCORE_MINUS_INF_MARKER = 255
 
 
 def read_value(
@@ -280,12 +282,15 @@ def _build_hash(
 def _read_hash_with_ttls(
     cursor: Cursor, type_number: int, limits: CollectionLimits
 ) -> IncrementalRead[LoadedValue]:
-    value, first_ms = HashValue(limits), 1
+    value = HashValue(limits)
+    first_ms = 1
     if type_number == opcodes.HASH_WITH_FIELD_TTLS:
         first_ms = yield from cursor.parse_when_available(Cursor.read_unix_time_ms)
 
     def read_field(cursor: Cursor) -> None:
-        expiration, field, text = cursor.read_length(), cursor.read_string(), cursor.read_string()
+        expiration = cursor.read_length()
+        field = cursor.read_string()
+        text = cursor.read_string()
         _add_field(value, field, text, expiration + first_ms - 1 if expiration else None)
 
     yield from cursor.read_counted_items(read_field)

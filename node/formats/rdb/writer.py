@@ -90,8 +90,11 @@ class RdbLayout:
         checksum: bool = True,
         functions: Sequence[bytes] = (),
     ) -> None:
-        self._metadata, self._function_libraries = metadata, functions
-        self._dialect, self._uses_compression, self._has_checksum = dialect, compress, checksum
+        self._metadata = metadata
+        self._function_libraries = functions
+        self._dialect = dialect
+        self._uses_compression = compress
+        self._has_checksum = checksum
         self.long_string_encoder: LongStringEncoder | None = string_encoding_params(compress)
         self._version = opcodes.DEFAULT_RDB_VERSION
         self._checksum = 0

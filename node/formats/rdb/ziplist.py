@@ -56,11 +56,14 @@ def _decode_element(data: bytes, index: int, end: int) -> tuple[Element, int]:
     """Return an element and its end position, which may lie beyond the data."""
     kind = data[index]
     if kind < 0x40:
-        start, size = index + 1, kind
+        start = index + 1
+        size = kind
     elif kind < _STRING_WITH_32_BIT_LENGTH:
-        start, size = index + 2, (kind & 0x3F) << 8 | data[index + 1]
+        start = index + 2
+        size = (kind & 0x3F) << 8 | data[index + 1]
     elif kind == _STRING_WITH_32_BIT_LENGTH:
-        start, size = index + 5, int.from_bytes(data[index + 1 : index + 5], "big")
+        start = index + 5
+        size = int.from_bytes(data[index + 1 : index + 5], "big")
     elif kind in _IMMEDIATE_INTEGER_ENCODINGS:
         return kind - 0xF1, index + 1
     else:

@@ -111,7 +111,8 @@ class SlotExport:
         if self in effects.consumers:
             effects.remove_consumer(self)
             # Both refer to this object, and a server leaks long-lived reference cycles.
-            self._round, self._large_values = None, {}
+            self._round = None
+            self._large_values = {}
             effects.unwatch_slots(filter(self._started_slots_mask.__getitem__, self._slots))
 
     def on_effects(self, batch: EffectBatch) -> None:
@@ -240,7 +241,8 @@ class SlotExport:
             and database.get_even_if_expired(key) is value
         ):
             send = partial(self._enqueue_command, database.index)
-            sender = self._large_values[db_key] = LargeValueSender(database, key, send)
+            sender = LargeValueSender(database, key, send)
+            self._large_values[db_key] = sender
             if sender.has_parts_left:
                 while sender.has_parts_left and db_key in self._large_values:
                     sender.send_part()

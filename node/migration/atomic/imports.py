@@ -55,9 +55,12 @@ class SlotImport:
         session: Session,
         slots: list[int],
     ) -> None:
-        self._context, self._keyspace = context, context.keyspace
+        self._context = context
+        self._keyspace = context.keyspace
         self._effects = context.keyspace.effects
-        self._eviction, self._gate, self._session = eviction, gate, session
+        self._eviction = eviction
+        self._gate = gate
+        self._session = session
         self._slot_mask = SlotSet.of(slots).flags()
         #: The database that the source has selected.
         self._selected_db = self._keyspace.database(0)
@@ -120,7 +123,9 @@ class SlotImport:
         if not self._eviction.evict_to_limit():
             raise OUT_OF_MEMORY
         session = self._session
-        may_block, session.may_block, session.db = session.may_block, False, self._selected_db
+        may_block = session.may_block
+        session.may_block = False
+        session.db = self._selected_db
         try:
             self._gate.run_checked_command(session, command, args, is_replayed=True)
         finally:
@@ -186,7 +191,8 @@ class SlotImport:
 
     def _load_in_core(self, slot: int, run: bytes, start: int) -> int:
         """Store keys of a run until the core rejects one, and return the position of that key."""
-        database, effects = self._selected_db, self._effects
+        database = self._selected_db
+        effects = self._effects
         strings: list[bytes] = []
         others: list[tuple[bytes, int, int, bytes]] = []
         if effects.has_propagation_consumers or effects.wants_events:

@@ -152,7 +152,8 @@ class SlotMigrationJob:
     stop_callback: Callable[[], None] = field(default=do_nothing, repr=False)
 
     def __attrs_post_init__(self) -> None:
-        self.updated_ms = self.last_ack_ms = self.created_ms
+        self.updated_ms = self.created_ms
+        self.last_ack_ms = self.created_ms
 
     def apply_event(self, event: JobEvent, record: SlotRecord) -> None:
         """Enter the next state, and assert that the shard's slot record allows it."""

@@ -27,8 +27,17 @@ PART_BYTES: Final = 32 * 1024
 _FORWARDED_TYPES: Final = {bytes, bytearray, HashValue, ListValue, SetValue, StreamValue, ZSetValue}
 #: Commands that have the right effect on any subset of the members.
 _SUBSET_COMMANDS: Final = {
-    *(b"HSET", b"HMSET", b"HSETNX", b"HDEL", b"HGETDEL", b"HPEXPIREAT", b"HPERSIST"),
-    *(b"SADD", b"SREM", b"ZREM", b"ZREMRANGEBYSCORE"),
+    b"HSET",
+    b"HMSET",
+    b"HSETNX",
+    b"HDEL",
+    b"HGETDEL",
+    b"HPEXPIREAT",
+    b"HPERSIST",
+    b"SADD",
+    b"SREM",
+    b"ZREM",
+    b"ZREMRANGEBYSCORE",
 }
 #: Commands that only change members that they name, but depend on their old values.
 _MEMBER_COMMANDS: Final = {b"HINCRBY", b"HSETEX", b"ZADD", b"ZINCRBY"}
@@ -36,11 +45,11 @@ _TTL_COMMANDS: Final = {b"PEXPIREAT", b"PERSIST"}
 _SCANNING_COMMANDS: Final = _SUBSET_COMMANDS | _MEMBER_COMMANDS | _TTL_COMMANDS
 #: The propagated commands that only depend on one key. A target accepts no others.
 FORWARDED_COMMANDS: Final = _SCANNING_COMMANDS | {
-    *(b"ZPOPMIN", b"ZPOPMAX", b"ZREMRANGEBYRANK", b"ZREMRANGEBYLEX", b"UNLINK"),
-    *(b"LPUSH", b"RPUSH", b"LPUSHX", b"RPUSHX", b"LPOP", b"RPOP"),
-    *(b"LSET", b"LREM", b"LTRIM", b"LINSERT", b"APPEND", b"SETRANGE", b"SETBIT", b"BITFIELD"),
-    *(b"XADD", b"XDEL", b"XTRIM", b"XACK", b"XCLAIM", b"XGROUP"),
-}
+    b"ZPOPMIN", b"ZPOPMAX", b"ZREMRANGEBYRANK", b"ZREMRANGEBYLEX", b"UNLINK",
+    b"LPUSH", b"RPUSH", b"LPUSHX", b"RPUSHX", b"LPOP", b"RPOP",
+    b"LSET", b"LREM", b"LTRIM", b"LINSERT", b"APPEND", b"SETRANGE", b"SETBIT", b"BITFIELD",
+    b"XADD", b"XDEL", b"XTRIM", b"XACK", b"XCLAIM", b"XGROUP",
+}  # fmt: skip
 #: The memory of a held command, in addition to its arguments.
 _COMMAND_OVERHEAD_BYTES: Final = 256
 
@@ -104,7 +113,9 @@ class LargeValueSender:
     """Keeps the target's copy of one value up to date, with commands that it passes to `send`."""
 
     def __init__(self, database: Database, key: bytes, send: Callable[[Args], None]) -> None:
-        self._database, self._key, self._send = database, key, send
+        self._database = database
+        self._key = key
+        self._send = send
         value: Value = database.get_even_if_expired(key)
         self._value = value
         has_parts = type(value) is ListValue or not getattr(value, "is_compact", True)
@@ -125,7 +136,9 @@ class LargeValueSender:
         if commands is None:
             if self._stage is _Stage.SCANNING:
                 self._hold_current_ttl()
-            commands, self._held_commands, self.held_bytes = self._held_commands, [], 0
+            commands = self._held_commands
+            self._held_commands = []
+            self.held_bytes = 0
             self._stage = _Stage.FORWARDING
         for args in commands:
             self._send(args)
@@ -167,7 +180,8 @@ class LargeValueSender:
                 names += args[2:3] if args[0] == b"HINCRBY" else args[2:]
         if not names:
             return
-        value, texts = self._value, list[bytes]()
+        value = self._value
+        texts = list[bytes]()
         is_hash = type(value) is HashValue
         for name in names:
             if name in value:

@@ -110,7 +110,8 @@ class MigrateExchange:
         """Yield the data to send next, in slices of limited size."""
         transfer = self._transfer
         buffer = bytearray()
-        keys, self._unsent_keys = self._unsent_keys, ()
+        keys = self._unsent_keys
+        self._unsent_keys = ()
         if not self._sent_keys:
             if transfer.auth_args:
                 buffer += encode_command((b"AUTH", *transfer.auth_args))
@@ -172,7 +173,8 @@ class MigrateExchange:
             transfer.error_message = f"ERR Target instance replied with error: {failure}"
         if self._keys_to_resend_as_valkey and not self.outstanding_replies:
             self._rdb_dialect = RdbDialect.VALKEY
-            self._unsent_keys, self._keys_to_resend_as_valkey = self._keys_to_resend_as_valkey, []
+            self._unsent_keys = self._keys_to_resend_as_valkey
+            self._keys_to_resend_as_valkey = []
 
 
 class MigrateTransport(Protocol):

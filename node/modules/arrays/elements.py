@@ -15,7 +15,9 @@ MAX_ARRAY_LENGTH: Final = (1 << 64) - 1
 #: The maximum number of elements in a page. Larger pages are split.
 PAGE_MAX_ELEMENTS: Final = 512
 #: Object overhead per array, per page and per element, excluding the values themselves.
-_ARRAY_OVERHEAD_BYTES, _PAGE_OVERHEAD_BYTES, _ELEMENT_OVERHEAD_BYTES = 280, 200, 60
+_ARRAY_OVERHEAD_BYTES = 280
+_PAGE_OVERHEAD_BYTES = 200
+_ELEMENT_OVERHEAD_BYTES = 60
 _FIRST_INDEX_OF_PAGE: Final = itemgetter(0)
 
 
@@ -86,15 +88,18 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
     def replace_range(self, first: int, last: int, new: Sequence[bytes] = ()) -> int:
         """Replace a range with values stored from its start. Return the number removed."""
         if not self.count:
-            self._index_pages, self._value_pages = [array("Q")], [[]]
+            self._index_pages = [array("Q")]
+            self._value_pages = [[]]
         low, high = self._page_number_for_index(first), self._page_number_for_index(last)
-        indexes, texts = self._index_pages[low], self._value_pages[low]
+        indexes = self._index_pages[low]
+        texts = self._value_pages[low]
         for page in range(low + 1, high + 1):
             indexes += self._index_pages[page]
             texts += self._value_pages[page]
         part = slice(bisect_left(indexes, first), bisect_right(indexes, last))
         removed = texts[part]
-        indexes[part], texts[part] = array("Q", range(first, first + len(new))), new
+        indexes[part] = array("Q", range(first, first + len(new)))
+        texts[part] = new
         if high > low or not 0 < len(texts) <= PAGE_MAX_ELEMENTS:
             self._replace_pages(slice(low, high + 1), indexes, texts)
         self.count += len(new) - len(removed)
@@ -122,7 +127,8 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
         if version:
             raise ValueError("unsupported encoding version")
         while page := [*islice(parts, 2 * PAGE_MAX_ELEMENTS)]:
-            indexes, texts = array("Q", page[::2]), page[1::2]
+            indexes = array("Q", page[::2])
+            texts = page[1::2]
             if len(texts) != len(indexes) or {*map(type, texts)} != {bytes}:
                 raise ValueError("an element without a value")
             ordered = chain([self.length - 1], indexes, [MAX_ARRAY_LENGTH])

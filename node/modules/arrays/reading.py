@@ -53,12 +53,14 @@ def get_many(found: Array | None, *args: bytes) -> list[bytes | None]:
 def get_range(key: Key[Array], start_word: bytes, end_word: bytes) -> RawReply:
     """Returns the values in a range, with nulls for empty indexes."""
     start, end = parse_index(start_word), parse_index(end_word)
-    elements, count = elements_in_range(key, start, end), abs(end - start) + 1
+    elements = elements_in_range(key, start, end)
+    count = abs(end - start) + 1
     if count > _ARGETRANGE_LENGTH_MAX:
         raise Error(f"range exceeds maximum of {_ARGETRANGE_LENGTH_MAX} items")
     null = b"$-1\r\n" if resp_version() == 2 else b"_\r\n"
     budget().check(count * len(null))
-    parts, done = [b"*%d\r\n" % count], 0
+    parts = [b"*%d\r\n" % count]
+    done = 0
     for index, text in elements:
         offset = abs(index - start)
         parts.append(b"%b$%d\r\n%b\r\n" % (null * (offset - done), len(text), text))

@@ -16,10 +16,8 @@ from .reading import SYNTAX_ERROR_MESSAGE, elements_in_range, parse_limit
 # --- AROP ----------------------------------------------------------------------------------------
 
 #: Redis calculates with 19 digits and prints 17. Traps are disabled so that nothing raises.
-_DECIMAL_MATH_CONTEXT, _DECIMAL_OUTPUT_CONTEXT = (
-    Context(prec=40, traps=[]),
-    Context(prec=17, traps=[]),
-)
+_DECIMAL_MATH_CONTEXT = Context(prec=40, traps=[])
+_DECIMAL_OUTPUT_CONTEXT = Context(prec=17, traps=[])
 _NUMERIC_OPERATIONS: Final[dict[bytes, Callable[[Decimal, Decimal], Decimal]]] = {
     b"SUM": _DECIMAL_MATH_CONTEXT.add,
     b"MIN": min,
@@ -64,7 +62,8 @@ def _reduce_or_none(function: Callable[[Any, Any], Any], numbers: Iterator[Any])
 def aggregate(key: Key[Array], start: bytes, end: bytes, *args: bytes) -> Any:
     """Aggregates the numbers in a range, or counts its elements."""
     ends = parse_index(start), parse_index(end)
-    name, rest = args[0].upper(), args[1:]
+    name = args[0].upper()
+    rest = args[1:]
     if name not in (*_NUMERIC_OPERATIONS, *_BITWISE_OPERATIONS, b"MATCH", b"USED"):
         raise Error("unknown operation")
     if name == b"MATCH" and len(rest) != 1:
@@ -130,8 +129,11 @@ def _regex_predicate(pattern: bytes, ignores_case: bool) -> _Predicate:
     except ImportError:
         raise Error('ARGREP with RE needs google-re2: pip install "clustrio[arrays]"') from None
     options = re2.Options()
-    options.encoding, options.case_sensitive = re2.Options.Encoding.LATIN1, not ignores_case
-    options.dot_nl, options.never_capture, options.log_errors = True, True, False
+    options.encoding = re2.Options.Encoding.LATIN1
+    options.case_sensitive = not ignores_case
+    options.dot_nl = True
+    options.never_capture = True
+    options.log_errors = False
     options.max_mem = 1 << 20
     try:
         compiled = re2.compile(_REGEX_ESCAPE_PATTERN.sub(_translate_regex_escape, pattern), options)
@@ -225,7 +227,8 @@ def search(key: Key[Array], start: bytes, end: bytes, *args: bytes) -> list[Any]
     bounds = [
         None if word == b"+" else 0 if word == b"-" else parse_index(word) for word in (start, end)
     ]
-    query, found = _GrepQuery(args), key.value
+    query = _GrepQuery(args)
+    found = key.value
     if found is None:
         return []
     ends = [found.length - 1 if bound is None else bound for bound in bounds]

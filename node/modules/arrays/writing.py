@@ -77,7 +77,8 @@ def insert(found: Array, *texts: bytes) -> int:
 @command("ARSEEK key index:integer", "write fast", complexity="O(1)")
 def seek_insert_cursor(key: Key[Array], index: bytes) -> int:
     """Moves the cursor to an index, or returns 0 if the key doesn't exist."""
-    cursor, found = parse_index(index, MAX_ARRAY_LENGTH + 1), key.value
+    cursor = parse_index(index, MAX_ARRAY_LENGTH + 1)
+    found = key.value
     if found is None:
         return unchanged(0)
     found.next_insert_index = cursor
@@ -116,7 +117,8 @@ def _resize_ring(found: Array, size: int) -> None:
 
     The oldest remaining element moves to index 0.
     """
-    length, texts = found.length, list[bytes]()
+    length = found.length
+    texts = list[bytes]()
     newest = (found.next_insert_index - 1) % length
     for back in range(min(size, length)):
         text = found.get((newest - back) % length)

@@ -49,7 +49,8 @@ def serialize_matches(values: Sequence[Any]) -> bytes:
     """Serialize matches within the budget, since a large value can match many times."""
     if {*map(type, values)} <= _SMALL_SCALAR_TYPES:
         return serialize(values)
-    text, remaining_budget = bytearray(b"["), budget()
+    text = bytearray(b"[")
+    remaining_budget = budget()
     for value in values:
         text += serialize(value) if len(text) == 1 else b"," + serialize(value)
         remaining_budget.check(len(text))

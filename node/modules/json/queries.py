@@ -100,7 +100,8 @@ def _apply_segment(segment: Segment, matches: Sequence[Match], document: Any) ->
 
 def _walk_containers(match: Match) -> Iterator[Match]:
     """Yield a value and all objects and arrays nested in it, in pre-order."""
-    stack, spend = [match], budget().spend
+    stack = [match]
+    spend = budget().spend
     while stack:
         value, location = stack.pop()
         yield value, location

@@ -91,7 +91,8 @@ def _build_get_reply(document: Document, paths: Sequence[Path]) -> bytes:
     budget().limit_to_reply()
     if is_whole_document:
         return _charge_budget_for_text(b"[%b]" % document.text)
-    value, is_legacy = document.parsed_value(), all(path.is_legacy for path in paths)
+    value = document.parsed_value()
+    is_legacy = all(path.is_legacy for path in paths)
 
     def text_of(path: Path) -> bytes:
         found = path.matching_values(value)
@@ -203,7 +204,8 @@ def json_arrindex(
     document: Document | None, path: bytes, value: bytes, start: int = 0, stop: int = 0
 ) -> Any:
     """Return the position of a value in an array, or -1."""
-    parsed, target = parse_path_argument(path), parse_argument(value)
+    parsed = parse_path_argument(path)
+    target = parse_argument(value)
     if document is None:
         raise Error(MISSING_PATH_ERROR)
 
@@ -323,7 +325,8 @@ def json_debug(subcommand: bytes, key: Key[Document] | None = None, path: bytes 
         return ["MEMORY <key> [path] - the memory of values in bytes", "HELP - this text"]
     if key is None:
         raise Error(SYNTAX_ERROR)
-    parsed, document = parse_path_argument(path), key.value
+    parsed = parse_path_argument(path)
+    document = key.value
     found = [] if document is None else parsed.matching_values(document.parsed_value())
     sizes = [*map(_serialized_length, found)]
     if not parsed.is_legacy:

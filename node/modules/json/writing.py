@@ -131,7 +131,8 @@ def _store_at_locations(
     replaced = []
     for location in locations:
         try:
-            container, name = container_of(location, root), location[1]
+            container = container_of(location, root)
+            name = location[1]
             if (type(container) is dict) == (type(name) is str):
                 replaced.append(container.get(name) if type(name) is str else container[name])
                 container[name] = next(copies)[0]
@@ -148,7 +149,8 @@ def json_set(key: Key[Document], path: bytes, value: bytes, *options: bytes) -> 
     condition = options[0].upper() if options else None
     if len(options) > 1 or condition not in (None, b"NX", b"XX"):
         raise Error(SYNTAX_ERROR)
-    parsed, copies = parse_path_argument(path), _iter_freshly_parsed_values(value)
+    parsed = parse_path_argument(path)
+    copies = _iter_freshly_parsed_values(value)
     document = key.value
     if document is None:
         if condition == b"XX":
@@ -177,7 +179,8 @@ def json_mset(triplets: list[tuple[Key[Document], bytes, bytes]]) -> Status:
     changes: list[tuple[Key[Document], Sequence[Location], Iterator[list[Any]], int]] = []
     for named, path, value in triplets:
         key = keys.setdefault(named.name, named)
-        parsed, copies = parse_path_argument(path), _iter_freshly_parsed_values(value)
+        parsed = parse_path_argument(path)
+        copies = _iter_freshly_parsed_values(value)
         locations: Sequence[Location] = (ROOT_LOCATION,)
         if not parsed.is_root:
             if key.value is None:
@@ -198,7 +201,8 @@ def json_mset(triplets: list[tuple[Key[Document], bytes, bytes]]) -> Status:
 @command("JSON.MERGE key path value", "write denyoom")
 def json_merge(key: Key[Document], path: bytes, value: bytes) -> Status | None:
     """Merge a value into a document; null deletes a key."""
-    parsed, copies = parse_path_argument(path), _iter_freshly_parsed_values(value)
+    parsed = parse_path_argument(path)
+    copies = _iter_freshly_parsed_values(value)
     document = key.value
     if document is None:
         if not parsed.is_root:
@@ -211,7 +215,8 @@ def json_merge(key: Key[Document], path: bytes, value: bytes) -> Status | None:
     removed: list[Any] = []
     for location in locations:
         try:
-            container, name = container_of(location, root), location[1]
+            container = container_of(location, root)
+            name = location[1]
             container[name] = _apply_merge_patch(container[name], next(copies)[0], removed)
         except (KeyError, IndexError, TypeError):
             continue  # Removed by the merge into an enclosing value.
@@ -243,7 +248,8 @@ def _apply_merge_patch(value: Any, patch: Any, removed: list[Any]) -> Any:
 @command("JSON.DEL key [path]", "write")
 def json_del(key: Key[Document], path: bytes = b".") -> int:
     """Delete values and return the number deleted."""
-    parsed, document = parse_path_argument(path), key.value
+    parsed = parse_path_argument(path)
+    document = key.value
     if document is None:
         return 0
     if parsed.is_root:
@@ -352,7 +358,8 @@ def _replace_matches(
 def _apply_arithmetic(
     document: Document | None, path: bytes, operand: bytes, calculate: Callable[[Any, Any], Any]
 ) -> Any:
-    parsed, other = parse_path_argument(path), parse_argument(operand)
+    parsed = parse_path_argument(path)
+    other = parse_argument(operand)
     if type(other) not in _NUMBER_TYPES:
         raise Error("bad input number")
 
@@ -422,7 +429,12 @@ def json_strappend(document: Document | None, *args: bytes) -> Any:
     if type(addition) is not str:
         raise wrong_type_error("string")
     return _replace_matches(
-        *(document, parsed, (str,), "a string", lambda text: text + addition, len(args[-1])),
+        document,
+        parsed,
+        (str,),
+        "a string",
+        lambda text: text + addition,
+        len(args[-1]),
         reply=lambda text: len(text.encode()),
     )
 

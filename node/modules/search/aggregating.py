@@ -41,7 +41,8 @@ def _aggregate_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list
     """Return all matching rows on this shard, as the fields of `ShardMatches`."""
     plan = parse_aggregate_request(args)
     finder = QueryExecution(index, plan.request)
-    search, nearest = finder.search_context, finder.knn_clause
+    search = finder.search_context
+    nearest = finder.knn_clause
     rows: dict[int, list[Any]] = {}
 
     def describe(doc_ids: list[int]) -> None:
@@ -66,7 +67,8 @@ SHARD_READ_HANDLERS[b"AGGREGATE"] = _aggregate_on_shard
 
 def make_row_reader(search: SearchContext, plan: Pipeline) -> Callable[[int], Row]:
     """Return a function that reads a document's distances and the fields the plan needs."""
-    loads_all, returns_all_matches = plan.loads_all_fields, plan.request.returns_all_json_matches
+    loads_all = plan.loads_all_fields
+    returns_all_matches = plan.request.returns_all_json_matches
     paths = {name: name for name in search.vector_distances_by_alias} | plan.load_paths_by_field
     if loads_all and search.index.schema.document_type == b"JSON":
         paths = {b"$": b"$"} | paths
@@ -125,7 +127,8 @@ def run_pipeline_and_reply(
 ) -> Suspendable[Any]:
     """Run the pipeline on the shards' rows and build the reply."""
     _, found = merge_shard_rows([ShardMatches(*answer) for answer in shard_results])
-    rows, scorer = [row[ROW_FIELDS] for row in found], plan.request.scorer
+    rows = [row[ROW_FIELDS] for row in found]
+    scorer = plan.request.scorer
     if scorer.is_normalized and plan.request.returns_scores:
         score_divisor = scorer.normalization_divisor(
             (yield from map_in_batches(rows, itemgetter(SCORE_FIELD_NAME)))

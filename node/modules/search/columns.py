@@ -89,7 +89,8 @@ class TextColumn:
     """
 
     def __init__(self, field: Field, schema: Schema) -> None:
-        self.field, self._stop_words = field, schema.stop_words
+        self.field = field
+        self._stop_words = schema.stop_words
         self.clear()
 
     def clear(self) -> None:
@@ -108,7 +109,9 @@ class TextColumn:
         self._unstemmed_words: dict[str, set[str]] = {}
         #: Totals of distinct words per document, word occurrences, and entries in
         #: `_term_frequencies`.
-        self.record_count = self._word_count = self._frequency_entry_count = 0
+        self.record_count = 0
+        self._word_count = 0
+        self._frequency_entry_count = 0
 
     @property
     def doc_ids(self) -> Set[int]:
@@ -141,7 +144,8 @@ class TextColumn:
         if not self.field.is_indexed:
             self._words_by_doc.update(dict.fromkeys(documents, ""))
             return
-        postings, texts = self.postings, self._words_by_doc
+        postings = self.postings
+        texts = self._words_by_doc
         for doc_id, words in documents.items():
             texts[doc_id] = _WORD_TERMINATOR.join(words) + _WORD_TERMINATOR if words else ""
             for word in words:
@@ -155,7 +159,9 @@ class TextColumn:
         self.record_count += sum(map(len, map(set, documents.values())))
 
     def remove(self, documents: Sequence[int]) -> None:
-        texts, postings, frequencies = self._words_by_doc, self.postings, self._term_frequencies
+        texts = self._words_by_doc
+        postings = self.postings
+        frequencies = self._term_frequencies
         all_words: list[str] = []
         for doc_id in documents:
             words = texts.pop(doc_id, "").split(_WORD_TERMINATOR)[:-1]
@@ -199,8 +205,10 @@ class TextColumn:
         return self._term_frequencies.get(word, {})
 
     def _count_postings(self, word: str, limit: int) -> None:
-        doc_ids, counts = self.postings[word], self._term_frequencies.setdefault(word, Counter())
-        before, batch = len(counts), doc_ids[-limit:]
+        doc_ids = self.postings[word]
+        counts = self._term_frequencies.setdefault(word, Counter())
+        before = len(counts)
+        batch = doc_ids[-limit:]
         with index_update_budget(budget()):
             del doc_ids[-limit:]
             counts.update(
@@ -325,7 +333,8 @@ class SortedNumbers:
 
     def add(self, documents: Mapping[int, Iterable[float]]) -> None:
         """Add each document's distinct values. Document numbers must exceed all earlier ones."""
-        buckets, last_values = self._buckets, self._bucket_last_values
+        buckets = self._buckets
+        last_values = self._bucket_last_values
         for doc_id, distinct in documents.items():
             for value in distinct:
                 bucket_index = bisect_right(last_values, value)

@@ -154,7 +154,9 @@ def _next_page(cursor_id: int, cursor: Cursor, count: int) -> list[Any]:
 def ft_cursor(*arguments: bytes) -> Any:
     """Read the next rows from an aggregation cursor, or delete the cursor."""
     args = ArgReader(arguments)
-    action, _, cursor_id = args.take("").upper(), args.take(""), args.take_integer("FT.CURSOR")
+    action = args.take("").upper()
+    _ = args.take("")
+    cursor_id = args.take_integer("FT.CURSOR")
     if action not in (b"READ", b"DEL"):
         raise Error("Unknown subcommand", "")
     cursor = active_cursors().get(cursor_id)

@@ -12,11 +12,17 @@ _SECONDS_PER_DAY: Final = 86400
 _TIMESTAMP_MAX: Final = 253402300800
 _TIME_FORMAT_BYTES_MAX: Final = 128
 _MONTHS: Final = (
-    *(b"January", b"February", b"March", b"April", b"May", b"June", b"July", b"August"),
-    *(b"September", b"October", b"November", b"December"),
-)
+    b"January", b"February", b"March", b"April", b"May", b"June", b"July", b"August",
+    b"September", b"October", b"November", b"December",
+)  # fmt: skip
 _WEEKDAYS: Final = (
-    *(b"Sunday", b"Monday", b"Tuesday", b"Wednesday", b"Thursday", b"Friday", b"Saturday"),
+    b"Sunday",
+    b"Monday",
+    b"Tuesday",
+    b"Wednesday",
+    b"Thursday",
+    b"Friday",
+    b"Saturday",
 )
 
 
@@ -43,13 +49,15 @@ def _date_from_timestamp(seconds: float) -> _Date:
     year = 1971 + floor(days / 365.2425)
     while _days_before_year(year) > days:
         year -= 1
-    day = day_of_year = days - _days_before_year(year)
+    day = days - _days_before_year(year)
+    day_of_year = day
     february = _days_before_year(year + 1) - _days_before_year(year) - 337
     month = 0
     for length in (31, february, 31, 30, 31, 30, 31, 31, 30, 31, 30):
         if day < length:
             break
-        month, day = month + 1, day - length
+        month = month + 1
+        day = day - length
     return _Date(year, month, day, day_of_year, (days + 4) % 7)
 
 
@@ -75,8 +83,10 @@ def format_time(seconds: float, template: bytes) -> bytes | None:
     """
     if not abs(seconds) < _TIMESTAMP_MAX or len(template) > _TIME_FORMAT_BYTES_MAX:
         return None
-    date, seconds_of_day = _date_from_timestamp(seconds), floor(seconds) % _SECONDS_PER_DAY
-    month, weekday = _MONTHS[date.month], _WEEKDAYS[date.weekday]
+    date = _date_from_timestamp(seconds)
+    seconds_of_day = floor(seconds) % _SECONDS_PER_DAY
+    month = _MONTHS[date.month]
+    weekday = _WEEKDAYS[date.weekday]
     numbers = {b"y": date.year % 100, b"m": date.month + 1, b"d": date.day + 1}
     numbers |= {
         b"H": seconds_of_day // 3600,

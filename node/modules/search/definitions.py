@@ -56,8 +56,13 @@ _UNKNOWN_INDEX_ERROR: Final = "Unknown Index name"
 _WILDCARD_ALIAS_ID: Final = b"*"
 _MB: Final = 1024 * 1024
 _GC_STAT_NAMES: Final = (
-    *(b"bytes_collected", b"total_ms_run", b"total_cycles", b"average_cycle_time_ms"),
-    *(b"last_run_time_ms", b"gc_numeric_trees_missed", b"gc_blocks_denied"),
+    b"bytes_collected",
+    b"total_ms_run",
+    b"total_cycles",
+    b"average_cycle_time_ms",
+    b"last_run_time_ms",
+    b"gc_numeric_trees_missed",
+    b"gc_blocks_denied",
 )
 
 
@@ -106,7 +111,8 @@ def clear_indexes_for_rebuild(change: Change) -> None:
 
 def _create_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
     reader = ArgReader(args)
-    identity, name = reader.take("CREATE"), reader.take("CREATE")
+    identity = reader.take("CREATE")
+    name = reader.take("CREATE")
     schema = parse_schema([*reader.take_remaining()])
     if any(field.vector_parameters for field in schema.fields):
         yield run_in_thread(load_vector_backend)
@@ -163,7 +169,8 @@ def _delete_all_indexed_keys(args: Sequence[bytes]) -> Suspendable[bool]:
 
 def _drop_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
     reader = ArgReader(args)
-    identity, name = reader.take("DROP"), reader.take("DROP")
+    identity = reader.take("DROP")
+    name = reader.take("DROP")
     exists_locally = local_index_id(name) == identity
     if is_clustered():
         yield from record_tombstones([identity])
@@ -260,7 +267,8 @@ def _set_alias(args: Sequence[bytes]) -> Suspendable[bool]:
 
 def _delete_alias(args: Sequence[bytes]) -> Suspendable[bool]:
     reader = ArgReader(args)
-    identity, alias = reader.take("UNALIAS"), reader.take("UNALIAS")
+    identity = reader.take("UNALIAS")
+    alias = reader.take("UNALIAS")
     old = metadata().get(ALIAS_METADATA_PREFIX + alias)
     if old is None or identity not in (_WILDCARD_ALIAS_ID, old.recreate_command[ID_ARG_POSITION]):
         return False
@@ -357,7 +365,8 @@ def _merge_shard_stats(shards: Sequence[Any]) -> Mapping[bytes, Any]:
     are reported as zero: term offsets, sortable value copies, the key table and garbage collection.
     """
     total: Counter[str] = Counter()
-    error = error_key = b"N/A"
+    error = b"N/A"
+    error_key = b"N/A"
     for stats in map(dict, shards):
         error, error_key = stats.pop(_LAST_ERROR_STAT_NAME, (error, error_key))
         total.update({name.decode(): number for name, number in stats.items()})

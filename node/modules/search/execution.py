@@ -50,7 +50,8 @@ class QueryExecution:
     """The execution of a single query."""
 
     def __init__(self, index: Index, request: SearchRequest, root: QueryNode | None = None) -> None:
-        self.index, self.root_node = index, root or parse_query(index, request)
+        self.index = index
+        self.root_node = root or parse_query(index, request)
         self.search_context = SearchContext(
             index, request.uses_stemming, request.infields, request.scorer
         )
@@ -73,7 +74,9 @@ class QueryExecution:
         `on_batch` is called with all of them in batches. It may also receive documents that have
         since been removed.
         """
-        search, index, started_ns = self.search_context, self.index, monotonic_ns()
+        search = self.search_context
+        index = self.index
+        started_ns = monotonic_ns()
         seen: set[int] = set()
 
         def visit(doc_ids: Iterable[int]) -> None:

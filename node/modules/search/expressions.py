@@ -86,7 +86,10 @@ class _ExpressionParser:
     """Parses one expression."""
 
     def __init__(self, text: str) -> None:
-        self._text, self._position, self._depth, self._operator_count = text, 0, 0, 0
+        self._text = text
+        self._position = 0
+        self._depth = 0
+        self._operator_count = 0
         #: Every field reference, including duplicates, and the total number of operands.
         self.referenced_fields: list[bytes] = []
         self.operand_count = 0
@@ -200,7 +203,9 @@ def compile_expression(text: bytes) -> tuple[Expression, list[bytes]]:
     Raise Error if the expression is invalid.
     """
     parser = _ExpressionParser(decode_lossless(text))
-    expression, fields, steps = parser.parse(), parser.referenced_fields, 2 * parser.operand_count
+    expression = parser.parse()
+    fields = parser.referenced_fields
+    steps = 2 * parser.operand_count
 
     def calculate(row: Row) -> RowValue:
         # No function's output is much larger than its input, so this bounds intermediate strings.

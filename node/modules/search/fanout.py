@@ -48,7 +48,10 @@ _DROPPED_IDS_SUBCOMMAND: Final = b"DROPPED"
 _TOMBSTONES_METADATA_KEY: Final = b"ft.dropped"
 _TOMBSTONES_MAX: Final = 1000
 #: Argument positions in the `_FT.CHANGE` command that creates an index or alias.
-_SUBCOMMAND_ARG_POSITION, ID_ARG_POSITION, NAME_ARG_POSITION, SCHEMA_ARG_POSITION = 1, 2, 3, 4
+_SUBCOMMAND_ARG_POSITION = 1
+ID_ARG_POSITION = 2
+NAME_ARG_POSITION = 3
+SCHEMA_ARG_POSITION = 4
 
 SHARD_READ_HANDLERS: Final[dict[bytes, ShardReadHandler]] = {}
 DEFINITION_CHANGE_HANDLERS: Final[dict[bytes, DefinitionChangeHandler]] = {}
@@ -203,7 +206,8 @@ def local_tombstones() -> Sequence[bytes]:
 def record_tombstones(identities: Sequence[bytes]) -> Suspendable[bool]:
     """Record that these indexes or aliases have been permanently dropped."""
     yield from ()
-    known, start = local_tombstones(), (b"_FT.CHANGE", _DROPPED_IDS_SUBCOMMAND)
+    known = local_tombstones()
+    start = (b"_FT.CHANGE", _DROPPED_IDS_SUBCOMMAND)
     latest = [*dict.fromkeys((*known, *identities))]
     if len(latest) == len(known):
         return False
@@ -263,7 +267,8 @@ def definition_version_sort_key(command: Sequence[bytes]) -> tuple[int, Sequence
 
 def _local_definition_commands(name: bytes) -> list[Sequence[bytes]] | None:
     """Return the commands that create an index and, if `name` is an alias, that alias."""
-    entries, index = metadata(), find_index(name)
+    entries = metadata()
+    index = find_index(name)
     if index is None:
         return None
     aliases = [] if index.name == name else [entries[ALIAS_METADATA_PREFIX + name].recreate_command]

@@ -57,13 +57,16 @@ def _wrap_math_function(calculate: Callable[[float], float]) -> Callable[[RowVal
 
 
 def _substring(value: RowValue, start: RowValue, count: RowValue) -> RowValue:
-    text, first, size = as_text(value), as_integer(start), as_integer(count)
+    text = as_text(value)
+    first = as_integer(start)
+    size = as_integer(count)
     first = max(0, first + len(text)) if first < 0 else first
     return text[first:] if size < 0 else text[first : first + size]
 
 
 def _split(value: RowValue, separators: RowValue = b",", strip_chars: RowValue = b" ") -> RowValue:
-    text, separator_bytes = as_text(value), as_text(separators)
+    text = as_text(value)
+    separator_bytes = as_text(separators)
     if separator_bytes:
         text = text.translate(
             bytes.maketrans(separator_bytes, separator_bytes[:1] * len(separator_bytes))

@@ -36,7 +36,8 @@ def validate_geo_position(longitude: float | None, latitude: float | None) -> Ge
 
 def distance_m(one: GeoPosition, other: GeoPosition) -> float:
     """Return the great-circle distance in meters."""
-    east, north = sin(radians(other[0] - one[0]) / 2), sin(radians(other[1] - one[1]) / 2)
+    east = sin(radians(other[0] - one[0]) / 2)
+    north = sin(radians(other[1] - one[1]) / 2)
     square = north**2 + cos(radians(one[1])) * cos(radians(other[1])) * east**2
     return 2 * _EARTH_RADIUS_M * asin(min(1, sqrt(square)))
 

@@ -68,7 +68,8 @@ def _parse_method_clause(
     method = next((name for name in methods if args.accept(name)), None)
     if method is None:
         return {}, None
-    parameters, alias = {**methods[method]}, None
+    parameters = {**methods[method]}
+    alias = None
     pairs = ArgReader(args.take_counted_list(method.decode()) if args.is_next_integer() else [])
     while pairs:
         name = pairs.take("").upper()
@@ -101,7 +102,8 @@ def parse_hybrid_request(arguments: Sequence[bytes]) -> HybridRequest:
     text_name = _parse_score_alias(args) or text_name
     if not args.accept(b"VSIM"):
         raise Error("VSIM keyword is required", "")
-    field, vector = args.take("VSIM").removeprefix(b"@"), args.take("VSIM")
+    field = args.take("VSIM").removeprefix(b"@")
+    vector = args.take("VSIM")
     vector_parameters, vector_name = _parse_method_clause(args, _VECTOR_SEARCH_METHOD_DEFAULTS)
     query = b"*"
     if args.accept(b"FILTER"):
@@ -139,7 +141,8 @@ def _distance_to_score(metric: bytes, distance: float) -> float:
 def _hybrid_search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list[Any]]:
     """Return the fields of `ShardMatches` for both the text search and the vector search."""
     hybrid = parse_hybrid_request(args)
-    request, (text_count, vector_count) = hybrid.pipeline.request, hybrid.text_and_vector_limits
+    request = hybrid.pipeline.request
+    (text_count, vector_count) = hybrid.text_and_vector_limits
     text = QueryExecution(index, request)
     metric = get_vector_column(text.search_context, hybrid.vector_field).parameters.metric
     if text.knn_clause is not None:
@@ -198,14 +201,16 @@ def _merge_rankings(hybrid: HybridRequest, shard_results: Sequence[Any]) -> list
             )
         )
         for rank, each in enumerate(found):
-            key, score = each[ROW_KEY], each[ROW_SCORE] / score_divisor
+            key = each[ROW_KEY]
+            score = each[ROW_SCORE] / score_divisor
             row = rows.setdefault(key, each[ROW_FIELDS])
             scores[key] = scores.get(key, 0.0) + hybrid.combined_score_contribution(
                 list_index, rank, score
             )
             if (name := hybrid.score_aliases[list_index]) is not None:
                 row[name] = score
-    plan, name = hybrid.pipeline, hybrid.score_aliases[2]
+    plan = hybrid.pipeline
+    name = hybrid.score_aliases[2]
     for key, row in rows.items():
         if not plan.has_load_clause:
             row[KEY_FIELD_NAME] = key
@@ -228,7 +233,8 @@ def _merge_rankings(hybrid: HybridRequest, shard_results: Sequence[Any]) -> list
 )
 def ft_hybrid(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Run a text search and a vector search, and combine their rankings."""
-    started_ns, hybrid = monotonic_ns(), parse_hybrid_request(args)
+    started_ns = monotonic_ns()
+    hybrid = parse_hybrid_request(args)
     shard_results, warnings = yield from search_all_shards(b"HYBRID", name, *args)
     total, rows = yield from hybrid.pipeline.run(_merge_rankings(hybrid, shard_results))
     return {

@@ -63,7 +63,8 @@ class Index:
     """An index and its documents."""
 
     def __init__(self, name: bytes, schema: Schema) -> None:
-        self.name, self.schema = name, schema
+        self.name = name
+        self.schema = schema
         #: The node reports changes to keys with these prefixes.
         self.prefixes = schema.prefixes
         self.columns: Mapping[bytes, Column] = {
@@ -77,11 +78,15 @@ class Index:
         #: Existing keys that haven't been indexed yet, in reverse order.
         self._keys_awaiting_initial_scan: list[bytes] = []
         #: Document numbers are never reused. The version increases with every change.
-        self.last_doc_id = self.change_count = self.indexing_failure_count = 0
+        self.last_doc_id = 0
+        self.change_count = 0
+        self.indexing_failure_count = 0
         #: The reason and the key of the most recent failure.
-        self.last_error = self.last_error_key = b""
+        self.last_error = b""
+        self.last_error_key = b""
         self._next_warning_ns = 0
-        self.query_stats, self.update_stats = OperationStats(), OperationStats()
+        self.query_stats = OperationStats()
+        self.update_stats = OperationStats()
         #: Passed in with the values, because they may be indexed when no command is running.
         self._budget = budget()
         #: The cached memory usage, as (version, bytes).
@@ -110,7 +115,8 @@ class Index:
 
         A value of None means deleted.
         """
-        self._budget, pending = limits, self._pending_changes
+        self._budget = limits
+        pending = self._pending_changes
         # Documents are numbered in the order in which they were last modified.
         for key in pending.keys() & values.keys():
             del pending[key]
@@ -122,7 +128,8 @@ class Index:
         """Reindex the keys queued by `update`."""
         if not self._pending_changes:
             return
-        limits, pending = self._budget, self._pending_changes
+        limits = self._budget
+        pending = self._pending_changes
         started_ns = limits.timer()
         with index_update_budget(limits):
             try:
@@ -210,7 +217,8 @@ class Index:
         self.indexing_failure_count += 1
         text = failure.text.decode() if isinstance(failure, OverBudgetError) else str(failure)
         reason = " ".join(text[:_FAILURE_TEXT_BYTES_MAX].split()).removeprefix("ERR ")
-        self.last_error, self.last_error_key = reason.encode(errors="replace"), key
+        self.last_error = reason.encode(errors="replace")
+        self.last_error_key = key
         if isinstance(failure, OverBudgetError):
             self._over_budget_keys[key] = None
             (steps, size) = self._budget.allowance
@@ -376,7 +384,8 @@ def _charge_for_field(column: Column, size_bytes: int) -> None:
 
 
 def _parse_hash_fields(column: Column, documents: Iterable[Any]) -> list[Any]:
-    path, parse = column.field.path, column.parse_hash_value
+    path = column.field.path
+    parse = column.parse_hash_value
     texts = [each.get(path) for each in documents]
     _charge_for_field(column, sum(map(len, filter(None, texts))))
     return [None if text is None else parse(text) for text in texts]

@@ -26,7 +26,9 @@ def run_in_batches(
     items: Sequence[T], process: Callable[[Sequence[T]], object], first_size: int | None = None
 ) -> Suspendable[None]:
     """Call `process` on successive batches of items, pausing only if the work takes long."""
-    index, size, spent_ns = 0, first_size or _FIRST_BATCH_SIZE, 0
+    index = 0
+    size = first_size or _FIRST_BATCH_SIZE
+    spent_ns = 0
     while index < len(items):
         if spent_ns > _BATCH_TARGET_DURATION_NS // 2 or size == _BATCH_SIZE_MAX:
             yield pause()
@@ -34,7 +36,8 @@ def run_in_batches(
         started_ns = monotonic_ns()
         process(items[index : index + size])
         elapsed_ns = max(1, monotonic_ns() - started_ns)
-        index, spent_ns = index + size, spent_ns + elapsed_ns
+        index = index + size
+        spent_ns = spent_ns + elapsed_ns
         size = max(
             1, min(size * _BATCH_TARGET_DURATION_NS // elapsed_ns, 4 * size, _BATCH_SIZE_MAX)
         )

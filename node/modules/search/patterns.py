@@ -19,7 +19,8 @@ class Pattern:
 
     def __init__(self, kind: str, text: str, max_edits: int = 0) -> None:
         """`kind` is PREFIX, SUFFIX, INFIX, WILDCARD or FUZZY. Raise Error if `text` is too long."""
-        self.kind, self.text = kind, text
+        self.kind = kind
+        self.text = text
         if kind in ("WILDCARD", "FUZZY") and len(text) > _PATTERN_LENGTH_MAX:
             raise Error(f"a pattern can have at most {_PATTERN_LENGTH_MAX} characters")
         self.matches: Callable[[str], object]
@@ -58,7 +59,8 @@ def _is_within_edit_distance(max_edits: int, one: str, other: str) -> bool:
         return False
     if not max_edits:
         return one == other
-    index, end = 0, min(len(one), len(other))
+    index = 0
+    end = min(len(one), len(other))
     while index < end and one[index] == other[index]:
         index += 1
     return index == end or any(

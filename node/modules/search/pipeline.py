@@ -82,7 +82,8 @@ class Pipeline:
         """Add a LIMIT step."""
         if self._last_sort_step is not None:
             self._last_sort_step.max_rows = offset + count
-        self._last_sort_step, self.has_limit = None, True
+        self._last_sort_step = None
+        self.has_limit = True
         self.steps.append(_LimitStep(offset, count))
 
     def _parse_load(self, args: ArgReader) -> None:
@@ -100,7 +101,8 @@ class Pipeline:
         self.ensure_fields_loaded(names)
         reducers: dict[bytes, Reducer] = {}
         while args.accept(b"REDUCE"):
-            name, arguments = args.take("REDUCE"), args.take_counted_list("REDUCE")
+            name = args.take("REDUCE")
+            arguments = args.take_counted_list("REDUCE")
             reducer, fields = parse_reducer(name, arguments)
             self.ensure_fields_loaded(fields)
             listed = b",".join(each.removeprefix(b"@") for each in arguments)
@@ -203,7 +205,8 @@ def estimate_values_bytes(values: Iterable[RowValue]) -> int:
 
 def _run_apply(name: bytes, calculate: Expression, rows: list[Row]) -> Suspendable[list[Row]]:
     def apply(row: Row) -> Row:
-        value = row[name] = calculate(row)
+        value = calculate(row)
+        row[name] = value
         charge_for_result_entries(0, estimate_values_bytes((value,)))
         return row
 
@@ -220,7 +223,8 @@ def _run_groupby(
             groups.setdefault(values, []).append(row)
 
     def reduced(values: tuple[RowValue, ...]) -> Row:
-        row, group = dict(zip(names, values, strict=True)), groups[values]
+        row = dict(zip(names, values, strict=True))
+        group = groups[values]
         budget().spend(
             len(group) * len(reducers) / _REDUCED_ROWS_PER_BUDGET_STEP, RESULT_ENTRY_OVERHEAD_BYTES
         )

@@ -69,7 +69,8 @@ def _parse_dialect(request: SearchRequest, args: ArgReader) -> None:
 
 def parse_limit(args: ArgReader) -> tuple[int, int]:
     """Parse the offset and count that follow LIMIT."""
-    offset, count = args.take_integer("LIMIT"), args.take_integer("LIMIT")
+    offset = args.take_integer("LIMIT")
+    count = args.take_integer("LIMIT")
     if max(offset, count) > _LIMIT_MAX:
         raise Error(f"LIMIT exceeds maximum of {_LIMIT_MAX}", "")
     if offset and not count:

@@ -35,10 +35,10 @@ _VECTOR_ELEMENT_TYPES: Final[Mapping[bytes, tuple[int, bytes]]] = {
 _DIMENSIONS_MAX: Final = 32768
 #: Vector parameters that only tune the speed and memory use of approximate indexes.
 _VECTOR_TUNING_PARAMETERS: Final = (
-    *(b"INITIAL_CAP", b"BLOCK_SIZE", b"M", b"EF_CONSTRUCTION", b"EF_RUNTIME", b"EPSILON"),
-    *(b"GRAPH_MAX_DEGREE", b"CONSTRUCTION_WINDOW_SIZE", b"SEARCH_WINDOW_SIZE"),
-    *(b"COMPRESSION", b"TRAINING_THRESHOLD", b"REDUCE"),
-)
+    b"INITIAL_CAP", b"BLOCK_SIZE", b"M", b"EF_CONSTRUCTION", b"EF_RUNTIME", b"EPSILON",
+    b"GRAPH_MAX_DEGREE", b"CONSTRUCTION_WINDOW_SIZE", b"SEARCH_WINDOW_SIZE",
+    b"COMPRESSION", b"TRAINING_THRESHOLD", b"REDUCE",
+)  # fmt: skip
 
 
 def raise_unsupported_option(option: bytes) -> NoReturn:
@@ -51,7 +51,8 @@ class ArgReader:
     """A reader that consumes a request's arguments in order."""
 
     def __init__(self, args: Sequence[bytes]) -> None:
-        self._args, self.position = args, 0
+        self._args = args
+        self.position = 0
 
     def __bool__(self) -> bool:
         return self.position < len(self._args)
@@ -318,7 +319,8 @@ def _parse_vector_parameters(reader: ArgReader) -> VectorParameters:
     dimensions = parse_integer(values[b"DIM"])
     if dimensions is None or not 0 < dimensions <= _DIMENSIONS_MAX:
         raise Error("Bad arguments for vector similarity DIM: it must be a number up to 32768", "")
-    element_type, metric = values[b"TYPE"].upper(), values[b"DISTANCE_METRIC"].upper()
+    element_type = values[b"TYPE"].upper()
+    metric = values[b"DISTANCE_METRIC"].upper()
     if element_type not in _VECTOR_ELEMENT_TYPES:
         raise_unsupported_option(b"VECTOR TYPE " + element_type)
     if metric not in _DISTANCE_METRICS:

@@ -36,11 +36,13 @@ class Scorer:
 
 
 def _bm25(index: Index, doc_frequency: int) -> ScoreFormula:
-    lengths, average = index.doc_word_counts, index.average_doc_length
+    lengths = index.doc_word_counts
+    average = index.average_doc_length
     idf = log(1 + (max(0, len(lengths) - doc_frequency) + 0.5) / (doc_frequency + 0.5)) * (
         _BM25_K1 + 1
     )
-    least, per_word = _BM25_K1 * (1 - _BM25_B), _BM25_K1 * _BM25_B / average
+    least = _BM25_K1 * (1 - _BM25_B)
+    per_word = _BM25_K1 * _BM25_B / average
     return lambda doc_id, frequency: (
         idf * frequency / (frequency + least + per_word * lengths[doc_id])
     )

@@ -34,7 +34,8 @@ class ShardMatches(NamedTuple):
 def _search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[ShardMatches]:
     request = parse_search_request(args)
     finder = QueryExecution(index, request)
-    search, nearest = finder.search_context, finder.knn_clause
+    search = finder.search_context
+    nearest = finder.knn_clause
     name = request.sort_by or (None if nearest is None else nearest.distance_alias)
 
     def order(doc_ids: list[int]) -> Iterable[Any]:
@@ -102,7 +103,8 @@ def _make_fields_reader(
     search: SearchContext, request: SearchRequest
 ) -> Callable[[int], list[bytes] | None]:
     """Return a function that reads a document's field names and values for the reply."""
-    index, distances = search.index, search.vector_distances_by_alias
+    index = search.index
+    distances = search.vector_distances_by_alias
     if not request.returns_content:
         return lambda doc_id: None
     returned = request.return_fields or []
@@ -120,7 +122,8 @@ def _make_fields_reader(
     ]
 
     def read(doc_id: int) -> list[bytes]:
-        value, spend = search.load_document(doc_id), budget().spend
+        value = search.load_document(doc_id)
+        spend = budget().spend
         fields: list[bytes] = []
         if request.return_fields is None:
             for name, found in distances.items():

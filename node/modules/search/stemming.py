@@ -79,9 +79,9 @@ _STEP_3_SUFFIXES: Final[Mapping[str, str]] = {
     "ful": "",
 }
 _STEP_4_SUFFIXES: Final = (
-    *("ement", "ance", "ence", "able", "ible", "ment", "ant", "ent", "ism", "ate", "iti", "ous"),
-    *("ive", "ize", "ion", "al", "er", "ic"),
-)
+    "ement", "ance", "ence", "able", "ible", "ment", "ant", "ent", "ism", "ate", "iti", "ous",
+    "ive", "ize", "ion", "al", "er", "ic",
+)  # fmt: skip
 #: Most words have none of these suffixes, which a single call can rule out.
 _ALL_SUFFIXES: Final = (*_STEP_2_SUFFIXES, *_STEP_3_SUFFIXES, *_STEP_4_SUFFIXES)
 _STEMMED_WORD_LENGTH_MIN: Final = 3

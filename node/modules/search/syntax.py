@@ -49,8 +49,13 @@ _TOKEN_NEAR_ERROR_PATTERN: Final = re.compile(r"[^\s(){}\[\]|]+|.", re.DOTALL)
 _NESTING_DEPTH_MAX: Final = 100
 #: KNN options that only tune the speed of approximate indexes.
 _KNN_TUNING_OPTIONS: Final = (
-    *("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE"),
-    *("SEARCH_WINDOW_SIZE", "USE_SEARCH_HISTORY", "SEARCH_BUFFER_CAPACITY"),
+    "EF_RUNTIME",
+    "EPSILON",
+    "HYBRID_POLICY",
+    "BATCH_SIZE",
+    "SEARCH_WINDOW_SIZE",
+    "USE_SEARCH_HISTORY",
+    "SEARCH_BUFFER_CAPACITY",
 )
 
 
@@ -60,8 +65,10 @@ class QueryParser:
     def __init__(
         self, query: bytes, parameters: Mapping[str, bytes], stop_words: Set[str] = frozenset()
     ) -> None:
-        self._text, self._position = decode_lossless(query), 0
-        self._parameters, self._stop_words = parameters, stop_words
+        self._text = decode_lossless(query)
+        self._position = 0
+        self._parameters = parameters
+        self._stop_words = stop_words
         #: The start of the last token, for error messages.
         self._last_token_start = 0
         self._depth = 0

@@ -64,7 +64,8 @@ class WordQuery(QueryNode):
     def _expand_stems_or_pattern(
         self, search: SearchContext
     ) -> Suspendable[list[list[tuple[TextColumn, str]]]]:
-        columns, text = search.text_columns(self.fields), self.text
+        columns = search.text_columns(self.fields)
+        text = self.text
         if isinstance(text, Pattern):
             matching: list[tuple[TextColumn, str]] = []
             for column in columns:
@@ -106,7 +107,8 @@ class WordQuery(QueryNode):
         ):
             counts: dict[int, float] = {}
             for column, word in group:
-                posting, weight = column.term_frequencies(word), column.field.weight
+                posting = column.term_frequencies(word)
+                weight = column.field.weight
                 for doc_id in posting.keys() & doc_ids:
                     counts[doc_id] = counts.get(doc_id, 0) + weight * posting[doc_id]
             if counts:
@@ -117,7 +119,8 @@ class WordQuery(QueryNode):
         return search.combine_union_scores(alternatives)
 
     def explain(self, search: SearchContext) -> list[str]:
-        start, text = _format_field_prefix(self.fields), self.text
+        start = _format_field_prefix(self.fields)
+        text = self.text
         if isinstance(text, Pattern) or not self._uses_stemming(search):
             return [start + (str(text) or '""')]
         stem = stem_of(text)
@@ -189,7 +192,8 @@ def _word_sequences_per_field(
     search: SearchContext, doc_id: int, parts: Sequence[WordQuery]
 ) -> Iterable[list[str]]:
     """Yield the indexed words of each of a document's strings in these nodes' fields."""
-    document, stop_words = search.load_document(doc_id), search.index.schema.stop_words
+    document = search.load_document(doc_id)
+    stop_words = search.index.schema.stop_words
     searched_columns = {column for part in parts for column in search.text_columns(part.fields)}
     for name, column in search.index.columns.items():
         if column in searched_columns:

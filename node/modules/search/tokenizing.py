@@ -17,11 +17,11 @@ _BACKSLASH_ESCAPE_PATTERN: Final = re.compile(r"\\(.)", re.DOTALL)
 #: The default stop words, which are omitted from documents and queries.
 STOP_WORDS: Final = frozenset(
     (
-        *("a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is"),
-        *("it", "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there"),
-        *("these", "they", "this", "to", "was", "will", "with"),
+        "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is",
+        "it", "no", "not", "of", "on", "or", "such", "that", "the", "their", "then", "there",
+        "these", "they", "this", "to", "was", "will", "with",
     )
-)
+)  # fmt: skip
 
 #: Integers below this are formatted with all their digits.
 _EXPONENT_FORMAT_THRESHOLD: Final = 2.0**63

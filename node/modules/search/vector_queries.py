@@ -61,7 +61,8 @@ class VectorQuery(QueryNode):
         yield from self.prefilter.precompute_matches(search)
         allowed = self._match_prefilter(search)
         has_all = len(allowed) == len(search.all_doc_ids)
-        self._last_searched_doc_id = last_doc_id = search.index.last_doc_id
+        last_doc_id = search.index.last_doc_id
+        self._last_searched_doc_id = last_doc_id
         column = get_vector_column(search, self.field_name)
         self._encoded_query_vector = column.parse_query_vector(self.vector)
         count = None if self.knn_k is None else self.knn_k + _KNN_OVERFETCH_COUNT

@@ -36,7 +36,8 @@ class VectorColumn:
     def __init__(self, field: Field) -> None:
         assert field.vector_parameters is not None
         load_vector_backend()
-        self.field, self.parameters = field, field.vector_parameters
+        self.field = field
+        self.parameters = field.vector_parameters
         self._element_type_code = self.parameters.element_type_code
         self.clear()
 
@@ -116,7 +117,8 @@ class VectorColumn:
         If `candidates` is None, all documents are candidates. Documents removed during the search
         may still be returned, so the caller must check for them.
         """
-        row_indexes, size = None, len(self._row_by_doc_id)
+        row_indexes = None
+        size = len(self._row_by_doc_id)
         if candidates is not None:
             parts: list[bytes] = []
             yield from run_in_batches(

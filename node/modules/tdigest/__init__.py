@@ -186,7 +186,8 @@ def tdigest_cdf(key: Key[TDigest], *args: bytes) -> list[float]:
 def _estimate_ranks(key: Key[TDigest], args: Sequence[bytes], *, is_reverse: bool) -> list[int]:
     digest = _require_digest(key)
     _charge_for_estimates(digest, len(args))
-    size, ranks = digest.observation_count, []
+    size = digest.observation_count
+    ranks = []
     for value in _parse_floats(args, "error parsing value"):
         if not size:
             ranks.append(-2)
@@ -225,7 +226,8 @@ def _estimate_values_at_ranks(
     *,
     is_reverse: bool,
 ) -> list[float]:
-    digest, ranks = _require_digest(key), []
+    digest = _require_digest(key)
+    ranks = []
     for arg in args:
         number = parse_integer(arg)
         if number is None:
@@ -234,7 +236,8 @@ def _estimate_values_at_ranks(
             raise _error("rank needs to be non negative")
         ranks.append(number)
     _charge_for_estimates(digest, len(ranks))
-    size, found = digest.observation_count, []
+    size = digest.observation_count
+    found = []
     for number in ranks:
         if not size:
             found.append(nan)

@@ -65,10 +65,13 @@ def _merge_centroids(
     values: Sequence[tuple[float, int]], total: int, scale: float
 ) -> tuple[list[float], list[int]]:
     """Merge sorted centroids and return their means and weights. A lower scale merges more."""
-    means, weights, before = [values[0][0]], [values[0][1]], 0
+    means = [values[0][0]]
+    weights = [values[0][1]]
+    before = 0
     for mean, weight in values[1:]:
         proposed = weights[-1] + weight
-        fraction, after = before / total, (before + proposed) / total
+        fraction = before / total
+        after = (before + proposed) / total
         if proposed * scale <= min(fraction * (1 - fraction), after * (1 - after)):
             weights[-1] = proposed
             means[-1] = _interpolate(means[-1], mean, weight, proposed)
@@ -83,8 +86,15 @@ class TDigest(Value, name="TDIS-TYPE"):
     """A t-digest: sorted centroids, followed by unmerged values."""
 
     __slots__ = (
-        *("compression", "compress_count", "max_value", "min_value", "means"),
-        *("merged_centroid_count", "merged_weight", "unmerged_weight", "weights"),
+        "compress_count",
+        "compression",
+        "max_value",
+        "means",
+        "merged_centroid_count",
+        "merged_weight",
+        "min_value",
+        "unmerged_weight",
+        "weights",
     )
 
     def __init__(self, compression: float = 100) -> None:
@@ -105,17 +115,21 @@ class TDigest(Value, name="TDIS-TYPE"):
 
     def reset(self) -> None:
         """Remove all values."""
-        self.min_value, self.max_value = _DOUBLE_MAX, -_DOUBLE_MAX
-        self.means, self.weights = array("d"), array("q")
-        self.merged_centroid_count = self.merged_weight = self.unmerged_weight = (
-            self.compress_count
-        ) = 0
+        self.min_value = _DOUBLE_MAX
+        self.max_value = -_DOUBLE_MAX
+        self.means = array("d")
+        self.weights = array("q")
+        self.merged_centroid_count = 0
+        self.merged_weight = 0
+        self.unmerged_weight = 0
+        self.compress_count = 0
 
     def add(self, value: float, weight: int = 1) -> None:
         """Add a value."""
         if len(self.means) >= self.capacity - 1:
             self.compress()
-        self.min_value, self.max_value = min(self.min_value, value), max(self.max_value, value)
+        self.min_value = min(self.min_value, value)
+        self.max_value = max(self.max_value, value)
         self.means.append(value)
         self.weights.append(weight)
         self.unmerged_weight += weight
@@ -144,7 +158,8 @@ class TDigest(Value, name="TDIS-TYPE"):
         self.means = array("d", means)
         self.weights = array("q", weights)
         self.merged_centroid_count = len(means)
-        self.merged_weight, self.unmerged_weight = total, 0
+        self.merged_weight = total
+        self.unmerged_weight = 0
         self.compress_count = min(self.compress_count + 1, _COMPRESS_COUNT_MAX)
 
     # --- estimates -------------------------------------------------------------------------------
@@ -174,7 +189,9 @@ class TDigest(Value, name="TDIS-TYPE"):
         return (1 + fraction * (self.weights[centroid_index] / 2 - 1)) / self.merged_weight
 
     def _cdf_between_centroids(self, value: float) -> float:
-        before, means, weights = 0, self.means, self.weights
+        before = 0
+        means = self.means
+        weights = self.weights
         for centroid_index in range(len(means) - 1):
             if means[centroid_index] == value:
                 equal = 0
@@ -204,7 +221,8 @@ class TDigest(Value, name="TDIS-TYPE"):
         if len(self.means) < 2:
             yield from [self.means[0] if self.means else nan] * len(fractions)
             return
-        centroid_index, before = 0, self.weights[0] / 2
+        centroid_index = 0
+        before = self.weights[0] / 2
         for fraction in fractions:
             rank = fraction * self.merged_weight
             found = self._value_in_tail(rank)
@@ -264,7 +282,9 @@ class TDigest(Value, name="TDIS-TYPE"):
         if len(self.means) < 2:
             return self.means[0] if self.means else nan
         first, last = floor(self.merged_weight * low), ceil(self.merged_weight * high)
-        total = count = before = 0.0
+        total = 0.0
+        count = 0.0
+        before = 0.0
         for mean, weight in zip(self.means, self.weights, strict=True):
             taken = weight - min(max(0, first - before), weight)
             taken = min(max(0, last - before), taken)
@@ -287,7 +307,9 @@ class TDigest(Value, name="TDIS-TYPE"):
 
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> "TDigest":
-        compression, min_value, max_value = parts.double(), parts.double(), parts.double()
+        compression = parts.double()
+        min_value = parts.double()
+        max_value = parts.double()
         if (
             version
             or not all(map(isfinite, (compression, min_value, max_value)))
@@ -296,15 +318,18 @@ class TDigest(Value, name="TDIS-TYPE"):
             raise ValueError("a digest with inconsistent parameters")
         self = cls(compression)
         capacity, merged, _, self.compress_count = [parts.integer() for _ in range(4)]
-        weight, _ = parts.double(), parts.double()
+        weight = parts.double()
+        _ = parts.double()
         if capacity != self.capacity or merged > capacity:
             raise ValueError("a digest with the wrong size")
         for _ in range(merged):
             self.means.append(parts.double())
         for _ in range(merged):
             self.weights.append(int(parts.double()))
-        self.merged_centroid_count, self.merged_weight = merged, int(weight)
-        self.min_value, self.max_value = min_value, max_value
+        self.merged_centroid_count = merged
+        self.merged_weight = int(weight)
+        self.min_value = min_value
+        self.max_value = max_value
         is_valid = all(map(isfinite, self.means)) and all(each > 0 for each in self.weights)
         if not is_valid or sum(self.weights) != self.merged_weight:
             raise ValueError("a digest with inconsistent centroids")

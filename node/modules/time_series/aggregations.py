@@ -19,7 +19,8 @@ _REPLY_BYTES_PER_BUCKET: Final = 100
 
 
 def _average(values: Sequence[float]) -> float:
-    total, count = sum(values), len(values)
+    total = sum(values)
+    count = len(values)
     if not isfinite(total) and all(map(isfinite, values)):
         return sum(value / count for value in values)
     return total / count
@@ -212,9 +213,11 @@ def aggregate_into_buckets(
     `with_empty` is set, and always before the first sample and after the last.
     """
     times, values = samples
-    index, stop = bisect_left(times, start), bisect_right(times, end)
+    index = bisect_left(times, start)
+    stop = bisect_right(times, end)
     found = Samples(array("q"), array("d"))
-    has_before, has_after = with_empty and index > 0, with_empty and stop < len(times)
+    has_before = with_empty and index > 0
+    has_after = with_empty and stop < len(times)
     if start > end or (index == stop and not (has_before and has_after)):
         return found
     bucket_start = grid.bucket_start(start if has_before else times[index])

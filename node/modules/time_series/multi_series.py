@@ -101,7 +101,8 @@ class LabelIndex:
 def _get_label_index(database_scratch: dict[Any, Any]) -> LabelIndex:
     index = database_scratch.get(LabelIndex)
     if index is None:
-        index = database_scratch[LabelIndex] = LabelIndex()
+        index = LabelIndex()
+        database_scratch[LabelIndex] = index
     return index
 
 

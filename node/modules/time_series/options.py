@@ -32,7 +32,8 @@ class ArgReader:
     """A reader that consumes a request's arguments in order."""
 
     def __init__(self, args: Sequence[bytes]) -> None:
-        self._args, self._position = args, 0
+        self._args = args
+        self._position = 0
 
     def __bool__(self) -> bool:
         return self._position < len(self._args)
@@ -220,10 +221,12 @@ class RangeQuery:
             raise Error("TSDB: wrong fromTimestamp")
         if last is None:
             raise Error("TSDB: wrong toTimestamp")
-        self.start, self.end = first, last
+        self.start = first
+        self.end = last
         self._is_unbounded_by_side = {b"-": start == b"-", b"+": end == b"+"}
         self.count: int | None = None
-        self.includes_latest_bucket = self.includes_empty_buckets = False
+        self.includes_latest_bucket = False
+        self.includes_empty_buckets = False
         self.allowed_timestamps: frozenset[int] | None = None
         self.value_bounds: tuple[float, float] | None = None
         #: All requested aggregations, and the first of them.
@@ -331,7 +334,8 @@ class _RangeOptionParser:
 
 def parse_range_query(start: bytes, end: bytes, arguments: Sequence[bytes] = ()) -> RangeQuery:
     """Parse the TS.RANGE arguments that follow the key."""
-    query, args = RangeQuery(start, end), ArgReader(arguments)
+    query = RangeQuery(start, end)
+    args = ArgReader(arguments)
     reader = _RangeOptionParser(query)
     while args:
         name = args.take("").upper()
@@ -383,7 +387,8 @@ def parse_series_selection(
     arguments: Sequence[bytes], query: RangeQuery, *, is_range: bool
 ) -> tuple[SeriesSelection, RangeQuery]:
     """Parse the options of TS.MRANGE or TS.MGET."""
-    selection, args = SeriesSelection(), ArgReader(arguments)
+    selection = SeriesSelection()
+    args = ArgReader(arguments)
     reader = _RangeOptionParser(query)
     while args:
         name = args.take("").upper()

@@ -80,7 +80,8 @@ def query_samples(name: bytes, series: Series, query: RangeQuery) -> Samples:
     """Return the requested samples, ignoring COUNT."""
     if len(query.aggregations) < 2:
         return _query_single_aggregation(name, series, query)
-    columns, single = [], copy(query)
+    columns = []
+    single = copy(query)
     for aggregation in query.aggregations:
         single.first_aggregation = aggregation
         columns.append(_query_single_aggregation(name, series, single))
@@ -88,7 +89,9 @@ def query_samples(name: bytes, series: Series, query: RangeQuery) -> Samples:
 
 
 def _query_single_aggregation(name: bytes, series: Series, query: RangeQuery) -> Samples:
-    start, end, aggregation = query.start, query.end, query.first_aggregation
+    start = query.start
+    end = query.end
+    aggregation = query.first_aggregation
     needs_neighbors = aggregation is not None and (
         query.includes_empty_buckets or aggregation.name == "twa"
     )
@@ -121,7 +124,8 @@ def latest_sample(name: bytes, series: Series, *, is_latest: bool) -> Samples:
     """Return the latest sample, if there is one."""
     if is_latest:
         query = RangeQuery(b"-", b"+")
-        query.start, query.includes_latest_bucket = max(series.last_sample_time, 0), True
+        query.start = max(series.last_sample_time, 0)
+        query.includes_latest_bucket = True
         return query_samples(name, series, query).limit(1, is_reversed=True)
     return Samples(series.times[-1:], series.values[-1:])
 
@@ -211,7 +215,9 @@ def ts_info(key: Key[Series], is_debug: bool = False) -> dict[Status, Any]:
     if is_debug:
         raise Error("TSDB: DEBUG is not supported, because samples are not stored in chunks")
     series = require_series(key)
-    settings, oldest, count = series.settings, series.first_retained_index(), len(series.times)
+    settings = series.settings
+    oldest = series.first_retained_index()
+    count = len(series.times)
     source = compaction_source_of(key.name, series)
     fields = {
         "totalSamples": count - oldest,

@@ -25,8 +25,13 @@ class SeriesSettings:
     """The settings of TS.CREATE and TS.ALTER."""
 
     __slots__ = (
-        *("chunk_bytes", "ignore_max_value_diff", "ignore_max_time_diff_ms"),
-        *("is_compressed", "labels", "duplicate_policy", "retention_ms"),
+        "chunk_bytes",
+        "duplicate_policy",
+        "ignore_max_time_diff_ms",
+        "ignore_max_value_diff",
+        "is_compressed",
+        "labels",
+        "retention_ms",
     )
 
     def __init__(self) -> None:
@@ -38,7 +43,8 @@ class SeriesSettings:
         #: One of `DUPLICATE_POLICIES`; empty if none was given.
         self.duplicate_policy = b""
         #: With the LAST policy, samples within these limits of the previous one are ignored.
-        self.ignore_max_time_diff_ms, self.ignore_max_value_diff = 0, 0.0
+        self.ignore_max_time_diff_ms = 0
+        self.ignore_max_value_diff = 0.0
         #: Always replaced, never mutated, so that changes can be detected by identity.
         self.labels: dict[bytes, bytes] = {}
 
@@ -57,7 +63,8 @@ class SeriesData:
 
     def __init__(self, settings: SeriesSettings | None = None, name: bytes = b"") -> None:
         self.settings = settings or SeriesSettings()
-        self.times, self.values = array("q"), array("d")
+        self.times = array("q")
+        self.values = array("d")
         self.compaction_rules: tuple[CompactionRule, ...] = ()
         #: The key of the source series. Only valid if that series still has the matching rule.
         self.compaction_source_key: bytes | None = None
@@ -83,7 +90,8 @@ class SeriesData:
         include_expired: bool = False,
     ) -> Samples:
         """Return the accepted samples from `start` to `end`, plus one more on each side."""
-        times, values = self.times, self.values
+        times = self.times
+        values = self.values
         oldest = 0 if include_expired else self.first_retained_index()
         low = max(bisect_left(times, start), oldest)
         high = max(bisect_right(times, end), low)
@@ -108,7 +116,8 @@ class SeriesData:
 
         Return None if any value is NaN. This is much faster than `filtered_range_with_neighbors`.
         """
-        times, oldest = self.times, 0 if include_expired else self.first_retained_index()
+        times = self.times
+        oldest = 0 if include_expired else self.first_retained_index()
         low = max(bisect_left(times, start) - neighbor_count, oldest)
         high = max(bisect_right(times, end) + neighbor_count, low)
         values = self.values[low:high]
@@ -118,7 +127,8 @@ class SeriesData:
         """Return a rule's value for the bucket starting at `bucket_start`, or None if it is
         empty.
         """
-        end, aggregation = bucket_start + rule.bucket_grid.duration, rule.aggregation
+        end = bucket_start + rule.bucket_grid.duration
+        aggregation = rule.aggregation
         # The retention period may be shorter than a bucket.
         samples = self.range_with_neighbors(bucket_start, end - 1, 1, include_expired=True)
         if samples is None or not aggregation.includes_non_nan:

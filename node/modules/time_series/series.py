@@ -14,12 +14,10 @@ from .samples import SeriesData
 DUPLICATE_POLICY_LAST: Final = b"last"
 #: Object overhead per series and per rule, and the label index's memory use per series and per
 #: label that no other series shares.
-(
-    _SERIES_OVERHEAD_BYTES,
-    _RULE_OVERHEAD_BYTES,
-    _LABEL_INDEX_BYTES_PER_SERIES,
-    _LABEL_INDEX_BYTES_PER_LABEL,
-) = 400, 260, 200, 340
+_SERIES_OVERHEAD_BYTES = 400
+_RULE_OVERHEAD_BYTES = 260
+_LABEL_INDEX_BYTES_PER_SERIES = 200
+_LABEL_INDEX_BYTES_PER_LABEL = 340
 _TOO_OLD_ERROR: Final = "TSDB: Timestamp is older than retention"
 _DUPLICATE_BLOCKED_ERROR: Final = (
     "TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode, or "
@@ -52,7 +50,8 @@ class Series(SeriesData, Value, name="TSDB-TYPE", version=snapshots.ENCODING_VER
 
     def add_sample(self, time: int, value: float, policy: bytes = b"") -> bool:
         """Add a sample. Return False if it is ignored for being too close to the last one."""
-        settings, last = self.settings, self.last_sample_time
+        settings = self.settings
+        last = self.last_sample_time
         if settings.retention_ms and last - time > settings.retention_ms:
             raise Error(_TOO_OLD_ERROR)
         policy = policy or settings.duplicate_policy
@@ -94,7 +93,8 @@ class Series(SeriesData, Value, name="TSDB-TYPE", version=snapshots.ENCODING_VER
         """Free the samples beyond the retention period once enough have accumulated."""
         if not self.settings.retention_ms:
             return
-        oldest, last = self.first_retained_index(), self.last_sample_time
+        oldest = self.first_retained_index()
+        last = self.last_sample_time
         for rule in self.compaction_rules:
             # Keep the open bucket, which hasn't been written yet, and the sample before it.
             bucket_start = rule.bucket_grid.bucket_start(last)

@@ -34,7 +34,9 @@ _NO_OPEN_BUCKET: Final = _UINT64_MASK
 
 def save(series: SeriesData) -> Iterator[int | float | bytes]:
     """Yield the serialized parts of a series."""
-    settings, times, values = series.settings, series.times, series.values
+    settings = series.settings
+    times = series.times
+    values = series.values
     yield series.key_name
     yield settings.retention_ms
     yield settings.chunk_bytes
@@ -67,7 +69,9 @@ def save(series: SeriesData) -> Iterator[int | float | bytes]:
 
 def _save_rule(series: SeriesData, rule: CompactionRule) -> Iterator[int | float | bytes]:
     """Yield a rule and Redis' state for its open bucket, recomputed from the samples."""
-    grid, aggregation, last = rule.bucket_grid, rule.aggregation, series.last_sample_time
+    grid = rule.bucket_grid
+    aggregation = rule.aggregation
+    last = series.last_sample_time
     bucket_start = grid.bucket_start(last)
     yield from (rule.destination_key, grid.duration, grid.alignment, aggregation.rdb_aggregation_id)
     yield max(bucket_start, 0) if last >= 0 else _NO_OPEN_BUCKET
@@ -85,7 +89,8 @@ def _save_rule(series: SeriesData, rule: CompactionRule) -> Iterator[int | float
 
 
 def _save_open_bucket_state(aggregation: Aggregation, bucket: SampleSlice) -> Iterator[int | float]:
-    times, values = bucket.times[bucket.start_index :], bucket.values[bucket.start_index :]
+    times = bucket.times[bucket.start_index :]
+    values = bucket.values[bucket.start_index :]
     match aggregation.name:
         case "min" | "max" | "range":
             yield from (max(values), min(values)) if values else (-1.7e308, 1.7e308)
@@ -141,7 +146,9 @@ def load(series: SeriesData, parts: SavedParts, version: int) -> None:
 
 
 def _load_rule(parts: SavedParts, version: int) -> CompactionRule:
-    target, duration, alignment = parts.string(), parts.integer(), parts.integer()
+    target = parts.string()
+    duration = parts.integer()
+    alignment = parts.integer()
     if not duration:
         raise ValueError("a rule with an invalid bucket duration")
     aggregation = AGGREGATIONS_BY_ID[parts.uint64()]
@@ -176,7 +183,8 @@ class _BitReader:
     """A bit reader for a chunk, least significant bit first."""
 
     def __init__(self, data: bytes) -> None:
-        self._words, self._bit_position = array("Q", data), 0
+        self._words = array("Q", data)
+        self._bit_position = 0
 
     def read_unsigned(self, count: int) -> int:
         """Read `count` bits as an unsigned integer. Raise IndexError at the end of the data."""
@@ -203,7 +211,10 @@ def _decompress_gorilla_chunk(
 
     Timestamps are stored as deltas of deltas, and values are XORed with the previous value.
     """
-    bits, delta, width, trailing = _BitReader(data), 0, 0, 0
+    bits = _BitReader(data)
+    delta = 0
+    width = 0
+    trailing = 0
     values = array("Q", [value])
     series.times.append(time)
     for _ in range(count - 1):
@@ -216,7 +227,8 @@ def _decompress_gorilla_chunk(
         series.times.append(time)
         if bits.read_unsigned(1):
             if bits.read_unsigned(1):
-                leading, width = bits.read_unsigned(5), bits.read_unsigned(6) + 1
+                leading = bits.read_unsigned(5)
+                width = bits.read_unsigned(6) + 1
                 trailing = 64 - leading - width
             value ^= bits.read_unsigned(width) << trailing
         values.append(value)

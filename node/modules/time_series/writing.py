@@ -93,7 +93,8 @@ def _write_compacted_bucket(
     key: Key[Series], series: Series, rule: CompactionRule, bucket_start: int
 ) -> None:
     """Write a completed bucket's value to a rule's destination."""
-    value, target = series.compute_bucket_value(rule, bucket_start), _rule_destination(key, rule)
+    value = series.compute_bucket_value(rule, bucket_start)
+    target = _rule_destination(key, rule)
     if value is not None and target is not None:
         target.overwrite_sample(max(bucket_start, 0), value)
         target.trim_to_retention()
@@ -135,11 +136,13 @@ def _resolve_timestamp(arg: bytes) -> int:
 )
 def ts_add(key: Key[Series], timestamp: bytes, value: bytes, *options: bytes) -> int:
     """Adds a sample to a time series, creating the series if necessary."""
-    number, time = parse_sample_value(value), _resolve_timestamp(timestamp)
+    number = parse_sample_value(value)
+    time = _resolve_timestamp(timestamp)
     if not key.has_expected_type:
         raise Error("TSDB: the key is not a TSDB key")
     parsed_options = parse_series_options(options, b"ON_DUPLICATE")
-    series, is_new = key.value, key.value is None
+    series = key.value
+    is_new = key.value is None
     if series is None:
         series = Series(apply_series_options(parsed_options, SeriesSettings()), key.name)
     if not _add_and_compact(key, series, time, number, parsed_options.get(b"ON_DUPLICATE", b"")):
@@ -159,10 +162,12 @@ def ts_add(key: Key[Series], timestamp: bytes, value: bytes, *options: bytes) ->
 def ts_madd(samples: list[tuple[Key[Series], bytes, bytes]]) -> list[int | Error]:
     """Adds samples to one or more time series."""
     replies: list[int | Error] = []
-    has_changed, propagated_args = False, [b"TS.MADD"]
+    has_changed = False
+    propagated_args = [b"TS.MADD"]
     for key, timestamp, value in samples:
         try:
-            number, time = parse_sample_value(value), _resolve_timestamp(timestamp)
+            number = parse_sample_value(value)
+            time = _resolve_timestamp(timestamp)
             if not key.has_expected_type or key.value is None:
                 raise Error("TSDB: the key is not a TSDB key")
             is_added = _add_and_compact(key, key.value, time, number)
@@ -187,7 +192,8 @@ def _increment_by(
     parsed_options = parse_series_options(options, b"TIMESTAMP")
     given = parsed_options.pop(b"TIMESTAMP", _AUTO_TIMESTAMP)
     time = _resolve_timestamp(given)
-    series, is_new = key.value, key.value is None
+    series = key.value
+    is_new = key.value is None
     if series is None:
         series = Series(apply_series_options(parsed_options, SeriesSettings()), key.name)
     if time < series.last_sample_time:
@@ -231,8 +237,10 @@ def ts_decrby(key: Key[Series], value: bytes, *options: bytes) -> int:
 )
 def ts_del(key: Key[Series], start: bytes, end: bytes) -> int:
     """Deletes the samples in a time range."""
-    time_range, series = parse_range_query(start, end), require_series(key)
-    retention_ms, last = series.settings.retention_ms, series.last_sample_time
+    time_range = parse_range_query(start, end)
+    series = require_series(key)
+    retention_ms = series.settings.retention_ms
+    last = series.last_sample_time
     if retention_ms and last > retention_ms:
         bucket_starts = [
             max(rule.bucket_grid.bucket_start(time_range.start), 0)
@@ -286,7 +294,8 @@ def ts_createrule(key: Key[Series], name: bytes, *args: bytes) -> Status:
     """Creates a compaction rule that aggregates a time series into another one."""
     if len(args) not in (3, 4) or args[0].upper() != b"AGGREGATION":
         raise wrong_arity("ts.createrule")
-    aggregation, duration = parse_aggregation(args[1]), parse_integer(args[2])
+    aggregation = parse_aggregation(args[1])
+    duration = parse_integer(args[2])
     if duration is None:
         raise Error("TSDB: Couldn't parse AGGREGATION")
     if duration <= 0:

@@ -34,7 +34,9 @@ def require_numpy() -> None:
 class Float32Encoding:
     """NOQUANT: 32-bit floats."""
 
-    name, rdb_code, dtype = b"f32", 0, "<f4"
+    name = b"f32"
+    rdb_code = 0
+    dtype = "<f4"
 
     def encoded_row_length(self, dimensions: int) -> int:
         """Return the number of items of type `dtype` in an encoded vector."""
@@ -65,7 +67,9 @@ class Float32Encoding:
 class Int8Encoding(Float32Encoding):
     """Q8: integers from -127 to 127, relative to the largest component."""
 
-    name, rdb_code, dtype = b"int8", 1, "i1"
+    name = b"int8"
+    rdb_code = 1
+    dtype = "i1"
 
     def encode(self, unit_vector: Any) -> tuple[Any, float]:
         max_component = np.abs(unit_vector).max()
@@ -92,7 +96,9 @@ class Int8Encoding(Float32Encoding):
 class BinaryEncoding(Float32Encoding):
     """BIN: one bit per component, set if the component is positive."""
 
-    name, rdb_code, dtype = b"bin", 2, "u1"
+    name = b"bin"
+    rdb_code = 2
+    dtype = "u1"
 
     def encoded_row_length(self, dimensions: int) -> int:
         return -(-dimensions // _WORD_BITS) * (_WORD_BITS // 8)

@@ -16,7 +16,9 @@ from ....extension import Error, parse_float
 
 #: All numbers are doubles, as in Redis.
 _JSON_DECODER: Final = json.JSONDecoder(parse_int=float)
-_NOT, _OPEN_PAREN, _CLOSE_PAREN = "not", "(", ")"
+_NOT = "not"
+_OPEN_PAREN = "("
+_CLOSE_PAREN = ")"
 _TOKEN_PATTERN: Final = re.compile(
     r"""\s*(?:
         (?P<number>-?\d+(?:\.\d*)?(?:[eE][+-]?\d+)?)
@@ -135,15 +137,19 @@ class FilterExpression:
         #: stands for `not`.
         self._postfix_program: list[Any] = []
         self._operator_stack: list[str] = []
-        needs_value, position = True, 0
+        needs_value = True
+        position = 0
         while not _END_OF_INPUT_PATTERN.match(self._text, position):
             found = _TOKEN_PATTERN.match(self._text, position)
             if found is None:
                 raise self._syntax_error(position)
-            kind, token = found.lastgroup, found[found.lastgroup or 0]
+            kind = found.lastgroup
+            token = found[found.lastgroup or 0]
             if kind == "number" and not needs_value and token[0] == "-":
                 # This is a minus operator followed by a number.
-                kind, token, end = "sign", "-", found.start("number") + 1
+                kind = "sign"
+                token = "-"
+                end = found.start("number") + 1
             else:
                 end = found.end()
             if kind in ("word", "sign") and token not in ("null", "["):

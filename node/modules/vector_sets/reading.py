@@ -116,7 +116,9 @@ def vrange(found: VectorSet | None, start: bytes, end: bytes, *args: bytes) -> l
         raise Error("invalid COUNT value")
     if found is None:
         return []
-    names, first, last = found.sorted_names(), 0, len(found.element_names)
+    names = found.sorted_names()
+    first = 0
+    last = len(found.element_names)
     if start != b"-":
         first = (bisect_left if start[:1] == b"[" else bisect_right)(names, start[1:])
     if end != b"+":

@@ -33,7 +33,8 @@ _VSIM_OPTIONS: Final = {
 #: Searches that cost more than this, about a millisecond, run in a thread. The unit is one
 #: multiplication. Each element and each byte of a filter add to the cost.
 _MAIN_THREAD_SEARCH_COST_MAX: Final = 4_000_000
-_SEARCH_COST_PER_ELEMENT, _SEARCH_COST_PER_FILTER_BYTE = 64, 1000
+_SEARCH_COST_PER_ELEMENT = 64
+_SEARCH_COST_PER_FILTER_BYTE = 1000
 #: The number of elements filtered at a time. Python code in a thread delays the event loop.
 _FILTER_BATCH_SIZE: Final = 128
 #: The name, score and attributes of an element.
@@ -93,7 +94,8 @@ def _find_nearest(
     )
     is_slow = may_use_thread and cost * len(vector_set.element_names) > _MAIN_THREAD_SEARCH_COST_MAX
     budget().start_timeout()
-    matches, has_more = list[_Match](), True
+    matches = list[_Match]()
+    has_more = True
     with vector_set.snapshot() as snapshot:
         batches = _iter_match_batches(snapshot, vector, count, accepts, effort)
         while has_more:
@@ -153,7 +155,8 @@ def vsim(key: Key[VectorSet], *args: bytes) -> Generator[Any, Any, Any]:
         effort,
         may_use_thread=b"NOTHREAD" not in options,
     )
-    has_scores, has_attributes = b"WITHSCORES" in options, b"WITHATTRIBS" in options
+    has_scores = b"WITHSCORES" in options
+    has_attributes = b"WITHATTRIBS" in options
     replies = {
         name: [score] * has_scores + [attributes] * has_attributes
         for name, score, attributes in matches

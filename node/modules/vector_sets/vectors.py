@@ -17,8 +17,11 @@ from .encodings import ENCODINGS_BY_CODE, Float32Encoding, np, require_numpy
 #: The maximum number of entries in a projection matrix (64 MB).
 _PROJECTION_MATRIX_SIZE_MAX: Final = 1 << 24
 #: Object overhead per set, element and attribute, excluding vectors, strings and dicts.
-_SET_OVERHEAD_BYTES, _ELEMENT_OVERHEAD_BYTES, _ATTRIBUTE_OVERHEAD_BYTES = 720, 96, 96
-_RDB_FLAG_PROJECTION, _RDB_FLAG_ATTRIBUTES = 1, 2
+_SET_OVERHEAD_BYTES = 720
+_ELEMENT_OVERHEAD_BYTES = 96
+_ATTRIBUTE_OVERHEAD_BYTES = 96
+_RDB_FLAG_PROJECTION = 1
+_RDB_FLAG_ATTRIBUTES = 2
 #: RESTORE can set the counter of additions to this value, and a larger one couldn't be loaded.
 _ADD_OR_UPDATE_COUNT_MAX: Final = (1 << 63) - 1
 #: Loaded vectors are sanitized in batches of this size, to limit the size of temporary copies.
@@ -35,7 +38,8 @@ def parse_vector(args: Sequence[bytes]) -> tuple[Any, Sequence[bytes]]:
     form, size = (args[0].upper(), args[1]) if len(args) > 1 else (b"", b"")
     with np.errstate(over="ignore"):
         if form == b"FP32" and size and len(size) % 4 == 0:
-            vector, after = np.frombuffer(size, "<f4"), 2
+            vector = np.frombuffer(size, "<f4")
+            after = 2
         elif form == b"VALUES" and 0 < (parse_integer(size) or 0) <= len(args) - 2:
             after = 2 + int(size)
             numbers = [*map(parse_float, args[2:after])]
@@ -95,30 +99,28 @@ class VectorSet(Value, name="vectorset", version=1000):
     """
 
     __slots__ = (
-        *(
-            "_sorted_names",
-            "_encoded_vectors",
-            "_norms_and_max_components",
-            "_name_and_attribute_bytes",
-            "add_or_update_count",
-            "attributes",
-            "dimensions",
-        ),
-        *(
-            "encoding",
-            "hnsw_m",
-            "element_names",
-            "uid",
-            "row_index_by_name",
-            "projection_matrix",
-            "_snapshots",
-        ),
-    )
+        "_encoded_vectors",
+        "_name_and_attribute_bytes",
+        "_norms_and_max_components",
+        "_snapshots",
+        "_sorted_names",
+        "add_or_update_count",
+        "attributes",
+        "dimensions",
+        "element_names",
+        "encoding",
+        "hnsw_m",
+        "projection_matrix",
+        "row_index_by_name",
+        "uid",
+    )  # fmt: skip
 
     def __init__(
         self, dimensions: int, encoding: Float32Encoding, hnsw_m: int, projection: Any
     ) -> None:
-        self.dimensions, self.encoding, self.hnsw_m = dimensions, encoding, hnsw_m
+        self.dimensions = dimensions
+        self.encoding = encoding
+        self.hnsw_m = hnsw_m
         self.projection_matrix = projection
         self.element_names: list[bytes] = []
         self.row_index_by_name: dict[bytes, int] = {}
@@ -173,7 +175,8 @@ class VectorSet(Value, name="vectorset", version=1000):
         self._sorted_names = None
         last = self.element_names.pop()
         if last != name:
-            self.element_names[index], self.row_index_by_name[last] = last, index
+            self.element_names[index] = last
+            self.row_index_by_name[last] = index
             self._encoded_vectors[index] = self._encoded_vectors[len(self.element_names)]
             self._norms_and_max_components[index] = self._norms_and_max_components[
                 len(self.element_names)
@@ -258,7 +261,8 @@ class VectorSet(Value, name="vectorset", version=1000):
     def load(cls, parts: SavedParts, version: int) -> "VectorSet":
         require_numpy()
         dimensions, count, options, flags = [parts.integer() for _ in range(4)]
-        encoding, hnsw_m = ENCODINGS_BY_CODE[options & 255], options >> 8
+        encoding = ENCODINGS_BY_CODE[options & 255]
+        hnsw_m = options >> 8
         if version not in (0, cls.module_id & 1023) or dimensions < 1 or not count:
             raise ValueError("unsupported version, or an empty set")
         projection = None
@@ -267,14 +271,17 @@ class VectorSet(Value, name="vectorset", version=1000):
             projection = np.frombuffer(parts.string(), "<f4").reshape(dimensions, columns)
             if not np.isfinite(projection).all():
                 raise ValueError("a projection matrix that does not reduce the dimension")
-        rows, sizes, names = bytearray(), bytearray(), []
+        rows = bytearray()
+        sizes = bytearray()
+        names = []
         attributes: dict[bytes, bytes] = {}
         row_bytes = encoding.encoded_row_length(dimensions) * np.dtype(encoding.dtype).itemsize
         for _ in range(count):
             name = parts.string()
             if flags & _RDB_FLAG_ATTRIBUTES and (text := parts.string()):
                 attributes[name] = text
-            row, numbers = parts.string(), parts.integer(1)
+            row = parts.string()
+            numbers = parts.integer(1)
             if len(row) != row_bytes:
                 raise ValueError("unexpected length")
             # Skip the graph links that Redis stores before the last number.
@@ -326,7 +333,8 @@ class VectorSetSnapshot:
     """
 
     def __init__(self, vector_set: VectorSet, rows: Any, sizes: Any) -> None:
-        self._vector_set, self._count = vector_set, len(vector_set.element_names)
+        self._vector_set = vector_set
+        self._count = len(vector_set.element_names)
         self._encoded_vectors = rows[: self._count]
         self._largest_component_by_row = sizes[: self._count, 1]
         #: Saved rows by index: the name and attributes, the row, and its largest component.
@@ -361,7 +369,8 @@ class VectorSetSnapshot:
         return scores
 
     def _similarity_of_rows(self, rows: Any, max_component: Any, vector: Any) -> Any:
-        dimensions, encoding = self._vector_set.dimensions, self._vector_set.encoding
+        dimensions = self._vector_set.dimensions
+        encoding = self._vector_set.encoding
         row, query_max_component, _ = _normalize_and_encode(encoding, vector)
         products = encoding.dot_products(rows, row, dimensions)
         scales = encoding.scale_factor(max_component, dimensions) * encoding.scale_factor(

@@ -22,7 +22,8 @@ def parse_options(
     args: Sequence[bytes], takes_value: Mapping[bytes, bool], error_message: str
 ) -> dict[bytes, bytes]:
     """Parse options into a dict. `takes_value` maps each option to whether it takes a value."""
-    options, index = {}, 0
+    options = {}
+    index = 0
     while index < len(args):
         name = args[index].upper()
         has_value = takes_value.get(name)
@@ -53,7 +54,8 @@ def vadd(key: Key[VectorSet], *args: bytes) -> bool:
     """Adds an element to a vector set, or updates its vector."""
     reduced_dimensions: int | None = None
     if args[0].upper() == b"REDUCE":
-        reduced_dimensions, args = parse_integer(args[1]), args[2:]
+        reduced_dimensions = parse_integer(args[1])
+        args = args[2:]
         if reduced_dimensions is None:
             raise INVALID_VECTOR_ERROR
     vector, rest = parse_vector(args)

@@ -24,7 +24,8 @@ class ConsentPromise:
         """Consent unless this node is bound to another actor, and return whether it did."""
         if is_promised_to_other_actor(self, actor_id, now):
             return False
-        self.promised_to_id, self.expires_at = actor_id, now + timeout_ms
+        self.promised_to_id = actor_id
+        self.expires_at = now + timeout_ms
         return True
 
     def release(self, actor_id: NodeId) -> None:

@@ -92,13 +92,15 @@ class Planner:
         # Steps.
         self._received_proposals: dict[NodeId, tuple[int, Proposal]] = {}
         self._consent_round: ConsentRound | None = None
-        self._planned_at = self._step_planned_at = now
+        self._planned_at = now
+        self._step_planned_at = now
         self._step_attempts: StepAttempts | None = None
 
     # ---- operators ----
 
     def configure(self, settings: Settings) -> None:
-        self._settings = self.discovery.settings = settings
+        self._settings = settings
+        self.discovery.settings = settings
 
     def set_shape(self, shape: Shape | None) -> bool:
         """Set the shape (CLUSTER SHAPE). Return False if this node has no cluster yet."""
@@ -156,7 +158,8 @@ class Planner:
 
     def names_of_nodes_needed_for_data(self) -> list[str] | None:
         """Return the names of the nodes that hold or may soon receive data, or None if unknown."""
-        view, members = self._planner_input, self._members.values()
+        view = self._planner_input
+        members = self._members.values()
         if (
             view is None
             or view.unassigned_slots
@@ -310,7 +313,8 @@ class Planner:
         is_new = chain(map(ne, peers, self._peer_list), repeat(True))
         self._peer_list = peers
         for peer in compress(peers, is_new):
-            old, self._peers[peer.node_id] = self._peers.get(peer.node_id), peer
+            old = self._peers.get(peer.node_id)
+            self._peers[peer.node_id] = peer
             self._changed_member_ids.add(peer.node_id)
             if peer.inbound_link_id is not None and (
                 old is None or old.inbound_link_id != peer.inbound_link_id
@@ -331,8 +335,10 @@ class Planner:
             self._silent_since.pop(node_id, None)
 
     def _send_status(self, local: LocalStatus, declaration: Declaration, now: int) -> None:
-        myself, report = self._peers[self._host.node_id], local.report
-        change, skipped = self._manual_change, self._skipped_step
+        myself = self._peers[self._host.node_id]
+        report = local.report
+        change = self._manual_change
+        skipped = self._skipped_step
         if (
             change is not None
             and now < change.planning_paused_until
@@ -342,7 +348,8 @@ class Planner:
         if skipped is not None and now < skipped.until:
             report = report._replace(failed_step=skipped.failed_step)
         is_up = not (local.is_loading or local.is_stopping)
-        name, slot_count = self._settings.node_name, len(myself.slots)
+        name = self._settings.node_name
+        slot_count = len(myself.slots)
         status = Status(name, declaration, myself.primary_id, slot_count, is_up, report)
         if self._new_link_ids_from_spares and self._silent_since:
             # This precedes the status, or a new spare would report that no node is missing.
@@ -360,7 +367,8 @@ class Planner:
                 self._new_inbound_link_ids,
                 Proposal(self._consent_round.proposal_sent_at, self._consent_round.step),
             )
-        self._new_inbound_link_ids, self._new_link_ids_from_spares = [], []
+        self._new_inbound_link_ids = []
+        self._new_link_ids_from_spares = []
 
     # ---- planning ----
 
@@ -386,7 +394,8 @@ class Planner:
         elif status is None or link_id != peer.outbound_link_id:
             presence = NodeAvailability.UP_WITHOUT_REPORT
         else:
-            report, slots = status.report, peer.slots
+            report = status.report
+            slots = peer.slots
             # A node that withholds all its slots must not be mistaken for an idle one.
             slot_count = len(slots | report.withheld_slots) if slots else 0
             if (status.primary_id, status.slot_count) != (peer.primary_id, slot_count):
@@ -401,7 +410,8 @@ class Planner:
         return Member(peer.node_id, name, peer.primary_id, peer.slots, presence, _EMPTY_REPORT)
 
     def _make_plan(self, declaration: Declaration, now: int) -> None:
-        members, has_changed = self._members, False
+        members = self._members
+        has_changed = False
         for node_id, since in self._silent_since.items():
             if node_id in members and members[
                 node_id
@@ -409,7 +419,8 @@ class Planner:
                 self._changed_member_ids.add(node_id)
         has_new = not members.keys() >= self._changed_member_ids
         for node_id in self._changed_member_ids:
-            old, peer = members.get(node_id), self._peers.get(node_id)
+            old = members.get(node_id)
+            peer = self._peers.get(node_id)
             self._absent_ids.discard(node_id)
             if peer is None:
                 members.pop(node_id, None)
@@ -420,21 +431,25 @@ class Planner:
             has_changed = has_changed or members.get(node_id) != old
         self._changed_member_ids.clear()
         if has_new:
-            self._members = members = dict(sorted(members.items()))
+            members = dict(sorted(members.items()))
+            self._members = members
         if declaration.shape is None:
             self.plan = Plan(PlanState.OFF, "no shape is set, so only node discovery is active")
             return
-        is_stable, view = self._is_membership_stable(now), self._planner_input
+        is_stable = self._is_membership_stable(now)
+        view = self._planner_input
         if has_changed or view is None or view.is_membership_stable != is_stable:
             unassigned = self._host.unassigned_slots()
-            shape, retired = declaration.shape, declaration.retired_node_names
+            shape = declaration.shape
+            retired = declaration.retired_node_names
             self._planner_input = PlannerInput(
                 tuple(members.values()), shape, unassigned, is_stable, retired
             )
             plan = self._plan_function(self._planner_input)
             if plan.step != self.plan.step:
                 self._step_planned_at = now
-            self.plan, self._planned_at = plan, now
+            self.plan = plan
+            self._planned_at = now
 
     def _is_membership_stable(self, now: int) -> bool:
         """Return whether no member has been missing recently. Joining nodes don't count."""
@@ -486,7 +501,8 @@ class Planner:
     # ---- steps ----
 
     def _process_proposals(self, now: int) -> None:
-        timeout_ms, step = self._settings.consent_timeout_ms, self.plan.step
+        timeout_ms = self._settings.consent_timeout_ms
+        step = self.plan.step
         if self._consent_round is not None and self._consent_round.step != step:
             self._end_consent_round()
         for sender, (received_at, proposal) in list(self._received_proposals.items()):
@@ -504,10 +520,13 @@ class Planner:
 
     def _try_execute_step(self, local: LocalStatus, now: int) -> bool:
         """If the next step is this node's, request consent and return whether it was performed."""
-        host, step, timeout_ms = self._host, self.plan.step, self._settings.consent_timeout_ms
+        host = self._host
+        step = self.plan.step
+        timeout_ms = self._settings.consent_timeout_ms
         if step is None or step.actor_id != host.node_id:
             return False
-        attempts, count = self._step_attempts, 0
+        attempts = self._step_attempts
+        count = 0
         if (
             attempts is not None
             and attempts.step == step

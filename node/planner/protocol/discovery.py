@@ -113,7 +113,8 @@ class Discovery:
         """Store the resolved addresses. `resolve_error` explains any failed lookups."""
         resolved = dict.fromkeys(addresses)
         self.has_pending_work |= resolved != self._resolved_addresses
-        self._resolved_addresses, self._resolve_error = resolved, resolve_error
+        self._resolved_addresses = resolved
+        self._resolve_error = resolve_error
 
     def on_probe(
         self, sender: NodeId, address: Address, probe: Probe, ours: Declaration | None, now: int
@@ -346,7 +347,8 @@ class Discovery:
         self, addresses: list[Address], resolved: list[Address]
     ) -> Plan | None:
         """Return a plan explaining why this node can't create a cluster, or None if it can."""
-        own_name, answers = self.settings.node_name, self._replies
+        own_name = self.settings.node_name
+        answers = self._replies
         if self._resolve_error:
             return Plan(PlanState.WAITING, self._resolve_error)
         if silent := unanswered_addresses(addresses, answers):
@@ -374,7 +376,8 @@ class Discovery:
         return None
 
     def _try_create_cluster(self, addresses: list[Address], now: int) -> Declaration | Plan:
-        host, settings = self._host, self.settings
+        host = self._host
+        settings = self.settings
         half_ms = settings.consent_timeout_ms // 2
         busy = self._addresses_awaiting_reply(addresses, now)
         if (
@@ -390,8 +393,10 @@ class Discovery:
                 host.node_id, now, settings.consent_timeout_ms + extra_ms
             ):
                 return Plan(PlanState.WAITING, "another node is about to create the cluster")
-            self._consent_requested_at, self._extra_consent_wait_ms = now, extra_ms
-            self._addresses_to_ask_for_consent, self._consenting_ids = set(addresses), set()
+            self._consent_requested_at = now
+            self._extra_consent_wait_ms = extra_ms
+            self._addresses_to_ask_for_consent = set(addresses)
+            self._consenting_ids = set()
         for address in [
             each
             for each in addresses
@@ -462,7 +467,8 @@ class Discovery:
         due.sort(key=lambda address: probed.get(address, -1))
         until, count = self._probe_window_end_and_budget
         if now >= until:
-            until, count = now + FAST_PROBE_INTERVAL_MS, self.settings.probes_per_second
+            until = now + FAST_PROBE_INTERVAL_MS
+            count = self.settings.probes_per_second
         self._probe_window_end_and_budget = (until, max(0, count - len(due)))
         self.has_pending_work = len(due) > count
         for address in due[:count]:
@@ -482,7 +488,8 @@ class Discovery:
 
     def _addresses_awaiting_reply(self, addresses: list[Address], now: int) -> set[Address]:
         """Return the addresses that may still answer their last probe."""
-        oldest, probed = now - self.settings.probe_timeout_ms, self._probed_at
+        oldest = now - self.settings.probe_timeout_ms
+        probed = self._probed_at
         recent = [each for each in addresses if probed.get(each, oldest) > oldest]
         waiting = self._host.pending_probes() if recent else ()
         return {each for each in recent if each in waiting}

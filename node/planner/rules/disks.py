@@ -67,7 +67,8 @@ def _has_healthy_majority(layout: Layout, shard: Shard) -> bool:
 
 
 def _plan_primary_replacement(shard: Shard) -> Plan:
-    primary, successors = shard.primary, _promotable_replicas(shard)
+    primary = shard.primary
+    successors = _promotable_replicas(shard)
     if busy := [node for node in successors if node.self_report.is_changing_slots_or_role]:
         return Plan(PlanState.WAITING, f"slots or roles are changing on {format_node_names(busy)}")
     reason = f"takes over from {primary.display_name}, which cannot save to disk"

@@ -195,7 +195,8 @@ def plan_leave_shard(
     """Return the next step for taking a node out of its shard, optionally into another."""
     current_shard = layout.shard_of(node)
     assert current_shard is not None
-    old, must_request_release = current_shard.primary, needs_release_by_primary(layout, node)
+    old = current_shard.primary
+    must_request_release = needs_release_by_primary(layout, node)
     if node.is_primary and node.self_report.durable_membership.member_ids and not node.is_in_sync:
         # The node is a primary only on the bus. Its shard may need its vote to elect a real one.
         return Plan(

@@ -43,13 +43,15 @@ def maybe_blocked_by_missing_nodes(layout: Layout, shard: Shard) -> Plan | None:
     """Return a blocked plan if a shard is waiting for silent nodes that may have newer data."""
     if not awaits_all_shard_nodes(layout, shard):
         return None
-    primary, best = shard.primary, maybe_node_with_newest_data(shard.members)
+    primary = shard.primary
+    best = maybe_node_with_newest_data(shard.members)
     silent = list(filter(is_unresponsive, layout.nodes_by_id.values()))
     missing = [node for node in silent if node.primary_id == primary.node_id]
     # A former primary that hasn't returned yet appears to belong to no shard.
     missing = missing or [node for node in silent if node.is_primary and not node.slots]
     if primary.is_up:
-        best, remedy = primary, "'clustrio cluster del-node' for each"
+        best = primary
+        remedy = "'clustrio cluster del-node' for each"
     elif best is not None and is_unresponsive(primary):
         remedy = f"CLUSTER FAILOVER TAKEOVER on {best.display_name}"
     else:

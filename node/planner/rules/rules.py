@@ -329,7 +329,8 @@ def _plan_adding_missing_replicas(layout: Layout) -> CandidatePlans:
     )
     free: dict[bool, list[Member]] = {}
     for shard in incomplete_shards:
-        primary, is_urgent = shard.primary, bool(shard.primary.slots)
+        primary = shard.primary
+        is_urgent = bool(shard.primary.slots)
         if not primary.is_up:
             continue
         if is_urgent not in free:
@@ -358,7 +359,8 @@ def _sort_by_placement(layout: Layout, shard: Shard, nodes: list[Member]) -> lis
     machines = Counter(node.self_report.location.machine for node in nodes)
 
     def cost(node: Member) -> tuple[int, int, int]:
-        current_shard, location = layout.shard_of(node), node.self_report.location
+        current_shard = layout.shard_of(node)
+        location = node.self_report.location
         relief = (
             current_shard.placement_penalty(node)
             if current_shard in layout.shards_to_keep and current_shard is not None

@@ -100,7 +100,8 @@ class Connection:
         """Derive `watched_event_mask` and `core_may_use_socket` from the state and pending input
         and output.
         """
-        session, old_events = self.session, self.watched_event_mask
+        session = self.session
+        old_events = self.watched_event_mask
         events: int | None = None
         # The poller would report a broken socket in every pass.
         if session.connection_state != BROKEN and session.transport is self:
@@ -128,7 +129,8 @@ class Connection:
         elif events & ~old_events & READABLE:
             session.notify_runtime()  # Push messages may have been waiting behind held replies.
         if old_events is not None or events != READABLE:
-            readable, writable = bool(events & READABLE), bool(events & WRITABLE)
+            readable = bool(events & READABLE)
+            writable = bool(events & WRITABLE)
             self._poller.change_watched_events(
                 self.descriptor, writable=writable, readable=readable
             )
@@ -159,7 +161,8 @@ class Connection:
             else CLOSED
         )
         self.unsent_chunks.clear()
-        self.unsent_bytes = session.buffered_output_bytes = 0
+        self.unsent_bytes = 0
+        session.buffered_output_bytes = 0
 
     def rebind_to_socket_pair(self) -> tuple[sockets.Socket, sockets.Socket]:
         """Move to a new local socket. Return the original connection and the new peer."""

@@ -29,7 +29,8 @@ class BugContainment:
     __slots__ = ("_log", "_on_bug")
 
     def __init__(self, log: Log, on_bug: Callable[[], object]) -> None:
-        self._log, self._on_bug = log, on_bug
+        self._log = log
+        self._on_bug = on_bug
 
     def __enter__(self) -> None:
         pass

@@ -53,7 +53,8 @@ class ServeWhileIdleClock(trio.abc.Clock):
         # Normally trio's poller watches the clients' poller, on behalf of `DataPlane.run`. Reverse
         # that while trio is idle, so that I/O for any task ends `serve_while_trio_idle`. Epoll
         # doesn't allow cycles, so the original registration has to be removed first.
-        clients, poller = self._data_plane.epoll_fd, self._trio_runner.io_manager._epoll
+        clients = self._data_plane.epoll_fd
+        poller = self._trio_runner.io_manager._epoll
         poller.unregister(clients)
         try:
             self._data_plane.serve_while_trio_idle(poller.fileno(), self._remaining_idle_s)

@@ -57,7 +57,8 @@ class InProcessLink:
         self._resp_channel = channel or Channel()
         self._fake_socket = _InMemorySocket()
         self._session = plane.add_client(self._fake_socket)
-        self._session.address, self._session.local_address = address, local_address
+        self._session.address = address
+        self._session.local_address = local_address
 
     @property
     def is_open(self) -> bool:
@@ -72,8 +73,10 @@ class InProcessLink:
         WAIT on this link also waits for the client's earlier writes.
         """
         session = self._session
-        session.acl_user, session.authenticated = account or client.acl_user, client.authenticated
-        session.name, session.db = FORWARDER_CLIENT_NAME, client.db
+        session.acl_user = account or client.acl_user
+        session.authenticated = client.authenticated
+        session.name = FORWARDER_CLIENT_NAME
+        session.db = client.db
         session.start_feature(ClusterAwareClient())
         session.uses_tls = session.context.config.tls_cluster
         session.last_write_offset = max(session.last_write_offset, client.last_write_offset)

@@ -77,7 +77,8 @@ class LoginQueue:
         self.pending_logins = logins
         self.timer = machine.timer
         self.serve_poller_events = serve
-        self._scheduler, self._is_in_long_command = scheduler, is_busy
+        self._scheduler = scheduler
+        self._is_in_long_command = is_busy
         self._clients = machine.clients
         self._waiting_clients: OrderedDict[Session, _LoginThrottle] = OrderedDict()
         self._chore = machine.chores.add(
@@ -87,20 +88,23 @@ class LoginQueue:
             high_backlog=CHORE_HIGH_BACKLOG_DISABLED,
             share=_WAITING_CLIENTS_CPU_SHARE,
         )
-        self._allowance_period_ends_ns = self._spent_cpu_ns = 0
+        self._allowance_period_ends_ns = 0
+        self._spent_cpu_ns = 0
 
     def throttle_connection(self, connection: Connection) -> None:
         """Apply the limits to a new connection, if it has to authenticate."""
         if connection.session.awaits_login:
             self.pending_logins.add(connection.session)
             throttle = _LoginThrottle(self, connection)
-            connection.protocol_handler, connection.receive = throttle, throttle.read
+            connection.protocol_handler = throttle
+            connection.receive = throttle.read
 
     def is_allowance_spent(self) -> bool:
         """Return whether clients have to wait for their turn."""
         now_ns = self.timer()
         if now_ns >= self._allowance_period_ends_ns:
-            self._allowance_period_ends_ns, self._spent_cpu_ns = now_ns + _ALLOWANCE_PERIOD_NS, 0
+            self._allowance_period_ends_ns = now_ns + _ALLOWANCE_PERIOD_NS
+            self._spent_cpu_ns = 0
         # An operator must be able to log in and kill a busy script.
         return self._spent_cpu_ns >= _CPU_ALLOWANCE_NS and not self._is_in_long_command()
 
@@ -168,7 +172,8 @@ class _LoginThrottle:
 
         Reading is limited too, because decrypting many small TLS records is expensive.
         """
-        session, queue = self._connection.session, self._queue
+        session = self._connection.session
+        queue = self._queue
         if self._is_turn_over is not None or not session.awaits_login:
             return self._original_receive(min(size, _READ_BYTES))
         if session.current_wait is None and queue.is_allowance_spent():
@@ -204,7 +209,8 @@ class _LoginThrottle:
         self._original_handler.disconnect_client(session)
 
     def _process_pending_input(self, session: Session) -> bytes:
-        queue, replies = self._queue, list[bytes]()
+        queue = self._queue
+        replies = list[bytes]()
         while self._pending_input and session.awaits_login and session.current_wait is None:
             if session.connection_state >= DRAINING:
                 self._pending_input.clear()

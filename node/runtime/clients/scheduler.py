@@ -45,7 +45,8 @@ class Scheduler:
         self, chores: Chores, interrupt: Callable[[], None], count_reads: Callable[[], int]
     ) -> None:
         #: Makes the data plane run the scheduler after the current pass, starting one if needed.
-        self._interrupt_data_plane = chores.on_wake = interrupt
+        self._interrupt_data_plane = interrupt
+        chores.on_wake = interrupt
         self._chores = chores
         self._get_read_count = count_reads
         self._reads_at_last_traffic_gap = 0
@@ -54,7 +55,8 @@ class Scheduler:
         #: The chores that are waiting for a gap in client traffic.
         self.waiting_chores = chores.awake_chores
         self.urgent_task_count = 0
-        self.slice_deadline_ns = self._slice_started_ns = 0
+        self.slice_deadline_ns = 0
+        self._slice_started_ns = 0
 
     # --- scheduling work --------------------------------------------------------------------------
 

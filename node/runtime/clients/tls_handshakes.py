@@ -55,7 +55,8 @@ class _Handshake:
         self.descriptor = peer.fileno()
         self.on_done = on_done
         self._context = context
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._received_bytes = 0
         self.step_count = 0
         self.deadline_s = clocks.monotonic() + HANDSHAKE_TIMEOUT_S
@@ -218,8 +219,10 @@ class TlsHandshakeQueue:
 
     def _serve_waiting_peers(self, is_time_up: Callable[[], bool]) -> bool:
         if self._current is not None and self._outcome is not None:
-            handshake, outcome = self._current, self._outcome
-            self._current = self._outcome = None
+            handshake = self._current
+            outcome = self._outcome
+            self._current = None
+            self._outcome = None
             if handshake in self._handshakes:
                 self._run_step(handshake, partial(self._finish_step, handshake, outcome))
         while self._waiting and self._current is None:
@@ -233,7 +236,8 @@ class TlsHandshakeQueue:
 
     def _admit_next(self) -> _Handshake | None:
         """Return the handshake whose turn it is, or None if there is no room for it."""
-        handshake, now_s = next(iter(self._waiting)), clocks.monotonic()
+        handshake = next(iter(self._waiting))
+        now_s = clocks.monotonic()
         if handshake in self._in_progress or handshake.has_timed_out(now_s):
             return handshake
         if len(self._in_progress) >= self._get_concurrency_limit():

@@ -27,12 +27,12 @@ from .tls_handshakes import TlsHandshakeQueue
 
 #: The directives whose change requires new SSL contexts.
 _TLS_CONTEXT_DIRECTIVES: Final = (
-    *("tls-cert-file", "tls-key-file", "tls-key-file-pass"),
-    *("tls-client-cert-file", "tls-client-key-file", "tls-client-key-file-pass"),
-    *("tls-dh-params-file", "tls-ca-cert-file", "tls-ca-cert-dir", "tls-auth-clients"),
-    *("tls-replication", "tls-cluster", "tls-http", "tls-protocols", "tls-ciphers"),
-    *("tls-prefer-server-ciphers", "tls-session-caching"),
-)
+    "tls-cert-file", "tls-key-file", "tls-key-file-pass",
+    "tls-client-cert-file", "tls-client-key-file", "tls-client-key-file-pass",
+    "tls-dh-params-file", "tls-ca-cert-file", "tls-ca-cert-dir", "tls-auth-clients",
+    "tls-replication", "tls-cluster", "tls-http", "tls-protocols", "tls-ciphers",
+    "tls-prefer-server-ciphers", "tls-session-caching",
+)  # fmt: skip
 
 
 class TlsServer:

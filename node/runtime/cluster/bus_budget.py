@@ -67,8 +67,10 @@ class BudgetedStream(trio.abc.Stream):
         link.
         """
         self.socket = stream.socket
-        self._stream, self._budget = stream, budget
-        self._link_cancel_scope, self._get_buffer_bytes = scope, get_buffer_bytes
+        self._stream = stream
+        self._budget = budget
+        self._link_cancel_scope = scope
+        self._get_buffer_bytes = get_buffer_bytes
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """Receive data, and wait for the link's turn to process it."""

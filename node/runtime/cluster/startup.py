@@ -124,7 +124,8 @@ def open_bus_listeners(config: Config, log: RedisLog) -> list[sockets.Socket]:
 
 def start_timers(machine: Machine, cluster: Cluster) -> None:
     """Start the timers of the gossip core and the durable shard."""
-    timers, shard = machine.timers, cluster.durable_shard
+    timers = machine.timers
+    shard = cluster.durable_shard
     cluster.timer.start()
     is_tick_requested = False
 

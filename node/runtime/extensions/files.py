@@ -15,7 +15,8 @@ from .time_limit import ExtensionWatchdog
 def load_extensions(config: Config, directory: str) -> None:
     """Load all extensions relative to the config `directory`. May raise ConfigFileError."""
     running = THREAD_STATE.running_command
-    running.watchdog, running.is_run_time_monitored = ExtensionWatchdog(config), False
+    running.watchdog = ExtensionWatchdog(config)
+    running.is_run_time_monitored = False
     for name, args in config.file_only_lines:
         if name != "extension":
             continue

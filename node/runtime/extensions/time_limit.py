@@ -57,13 +57,19 @@ class ExtensionWatchdog:
 
     def _watch(self, running: RunningCommand, interrupt: Callable[[RunningCommand], None]) -> None:
         """Sample the node's thread and enforce the time limit."""
-        number, since = 0, clocks.monotonic()
-        spent_s, cpu_s = 0.0, self._node_thread_cpu_clock()
+        number = 0
+        since = clocks.monotonic()
+        spent_s = 0.0
+        cpu_s = self._node_thread_cpu_clock()
         while True:
             clocks.sleep(_SAMPLE_INTERVAL_S)
-            now, before_s, cpu_s = clocks.monotonic(), cpu_s, self._node_thread_cpu_clock()
+            now = clocks.monotonic()
+            before_s = cpu_s
+            cpu_s = self._node_thread_cpu_clock()
             if running.command_serial != number:
-                number, since, spent_s = running.command_serial, now, 0.0
+                number = running.command_serial
+                since = now
+                spent_s = 0.0
             elif running.function is None:
                 if now - since > _WATCHDOG_IDLE_TIMEOUT_S:
                     running.is_run_time_monitored = False
@@ -78,7 +84,8 @@ class ExtensionWatchdog:
             self._last_sampled_command_and_line = number, line
             limit_s = self._config.extension_time_limit / 1000
             if limit_s and spent_s >= limit_s:
-                self._overdue_command_number, spent_s = number, 0.0
+                self._overdue_command_number = number
+                spent_s = 0.0
                 interrupt(running)
 
     def _on_signal(self, frame: FrameType | None) -> None:
@@ -91,7 +98,8 @@ class ExtensionWatchdog:
 
     def _can_interrupt(self, running: RunningCommand, frame: FrameType | None) -> bool:
         """Return whether it's safe to raise here. If not, the current `call` raises when done."""
-        function, session = running.function, running.session
+        function = running.function
+        session = running.session
         if (
             function is None
             or session is None

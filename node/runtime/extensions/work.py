@@ -49,7 +49,8 @@ class ExtensionJobRunner:
     """Runs the extension jobs of one node."""
 
     def __init__(self, plane: DataPlane, contexts: Callable[[], TlsContexts | None]) -> None:
-        self._plane, self._get_tls_contexts = plane, contexts
+        self._plane = plane
+        self._get_tls_contexts = contexts
         self._machine = plane.machine
         self._threads = WorkerThreadPool(plane, "extension", self._machine.config.extension_workers)
         self._queued_job_count = 0
@@ -111,7 +112,8 @@ class ExtensionJobRunner:
     async def _run_all_shards_request(
         self, session: Session, request: AllShardsRequest, done: DoneCallback
     ) -> None:
-        replies, failure = None, None
+        replies = None
+        failure = None
         try:
             with self._plane.scheduler.prioritize_trio_tasks():
                 replies = await self._query_all_primaries(session, request)
@@ -142,7 +144,8 @@ class ExtensionJobRunner:
             if self._machine.cluster is None:
                 return [_check_shard_reply((await inner.call([command]))[0], "this node", request)]
             routing = self._machine.cluster.routing
-            own, owners = routing.own_address(), routing.primary_ids_by_address()
+            own = routing.own_address()
+            owners = routing.primary_ids_by_address()
             replies: dict[Address, Reply] = {}
             commands = [command]
             if self._machine.config.cluster_databases > 1:
@@ -209,7 +212,8 @@ class ExtensionJobRunner:
             return (await inner.call(commands))[-1]
         link = self._links.get(address)
         if link is None or not link.is_open:
-            link = self._links[address] = await self._connect(address)
+            link = await self._connect(address)
+            self._links[address] = link
         async with link.lock:
             return (await link.call(commands))[-1]
 

@@ -25,11 +25,11 @@ from .splitting import NULL_REPLY_PREFIXES, Args, RequestPart, RequestPlan, merg
 
 _MULTI_KEY_READ_COMMANDS: Final = frozenset(
     {
-        *("lcs", "pfcount"),
-        *("sdiff", "sdiffcard", "sinter", "sintercard", "sunion", "sunioncard"),
-        *("zdiff", "zinter", "zintercard", "zunion"),
+        "lcs", "pfcount",
+        "sdiff", "sdiffcard", "sinter", "sintercard", "sunion", "sunioncard",
+        "zdiff", "zinter", "zintercard", "zunion",
     }
-)
+)  # fmt: skip
 #: Commands that store their result, mapped to the index of the destination among their keys.
 _DESTINATION_INDEX_BY_COMMAND: Final = {
     **dict.fromkeys(("bitop", "geosearchstore", "sdiffstore", "sinterstore", "sunionstore"), 0),
@@ -202,7 +202,9 @@ class _CrossNodePop:
 
     def _single_key_request(self, key: bytes) -> Args:
         """Return the original request, reduced to a single key."""
-        args, numkeys_index, count = self._args, self._numkeys_index, len(self._keys)
+        args = self._args
+        numkeys_index = self._numkeys_index
+        count = len(self._keys)
         if numkeys_index is None:
             return [args[0], key, *args[1 + count :]]
         return [*args[:numkeys_index], b"1", key, *args[numkeys_index + 1 + count :]]

@@ -48,7 +48,8 @@ async def add_script_error_marks(
     Each pipeline is one request, which may be preceded by ASKING, or a transaction. The errors of
     a transaction's scripts are nested in its reply, so they need no mark.
     """
-    marked, index = list(replies), -1
+    marked = list(replies)
+    index = -1
     for commands in pipelines:
         index += len(commands)
         *before, request = commands

@@ -60,7 +60,8 @@ class LibraryFetcher:
 
     async def _fetch(self) -> str:
         """Query the other shards until one has libraries. Return a reason to retry, or ""."""
-        problem, my_id = "", self._cluster.routing_state.my_id
+        problem = ""
+        my_id = self._cluster.routing_state.my_id
         for owner_id in sorted(self._cluster.core.view.slot_owners.keys() - {my_id}):
             if not self._needs_libraries:
                 return ""
@@ -93,7 +94,8 @@ class LibraryFetcher:
         return payload
 
     def _restore_function_dump(self, payload: bytes) -> None:
-        functions, effects = self._machine.functions, self._machine.keyspace.effects
+        functions = self._machine.functions
+        effects = self._machine.keyspace.effects
         restored = functions.load_untrusted_dump(payload)
         if restored.libraries:
             functions.replace_with(restored)

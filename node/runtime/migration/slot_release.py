@@ -51,9 +51,11 @@ async def wait_until_ready_to_release(
     plane: DataPlane, job: SlotMigrationJob, while_waiting: Callable[[], Awaitable[None]]
 ) -> None:
     """Wait until a release would be settled at once, in an ordinary shard; raises SlotLinkError."""
-    machine, settler = plane.machine, plane.machine.parts[Cluster].settler
+    machine = plane.machine
+    settler = plane.machine.parts[Cluster].settler
     backoff = RetryBackoff(machine, job)
-    poll_number, settlement = settler.start_poll(), settler.start(Subject.RECORD)
+    poll_number = settler.start_poll()
+    settlement = settler.start(Subject.RECORD)
     while not settler.is_endorsed(poll_number):
         await backoff.wait_before_retry(NO_MAJORITY_ERROR.error_message)
     backoff = RetryBackoff(machine, job, machine.config.repl_timeout + STEP_RETRY_TIMEOUT_MS / 1000)
@@ -75,7 +77,8 @@ async def pause_and_release(
 ) -> None:
     """Hold the requests for the slots, send their last keys, and release them."""
     parts = plane.machine.parts
-    migration, backoff = parts[SlotMigrationCoordinator], RetryBackoff(plane.machine, job)
+    migration = parts[SlotMigrationCoordinator]
+    backoff = RetryBackoff(plane.machine, job)
     while not is_durable and (obstacle := parts[Handovers].release_obstacle(job)):
         await backoff.wait_before_retry(obstacle)
     backoff = RetryBackoff(plane.machine, job, math.inf)

@@ -293,7 +293,8 @@ class SlotSender:
 
         Without `cluster-join`, the tool that adds the node is responsible for this, as in Redis.
         """
-        cluster, functions = self._machine.parts[Cluster], self._machine.parts[Functions]
+        cluster = self._machine.parts[Cluster]
+        functions = self._machine.parts[Functions]
         is_new = cluster.planning is not None and job.target_id not in cluster.core.view.slot_owners
         libraries = functions.library_sources()
         if is_new and libraries != sent:

@@ -21,7 +21,8 @@ class NewIncrementalAof:
     """
 
     def __init__(self, disk: Disk, directory: str, manifest: Manifest, old_descriptor: int) -> None:
-        self._disk, self._directory = disk, directory
+        self._disk = disk
+        self._directory = directory
         self.manifest = manifest.copy()
         self.name = self.manifest.add_incremental_file()
         self._temporary_manifest_path = os.path.join(directory, f"temp-{manifest.file_name}")
@@ -54,7 +55,8 @@ class NewIncrementalAof:
         self._disk.rename(
             self._temporary_manifest_path, os.path.join(self._directory, self.manifest.file_name)
         )
-        descriptor, self._new_descriptor = self._new_descriptor, None
+        descriptor = self._new_descriptor
+        self._new_descriptor = None
         return descriptor
 
     def delete_unless_installed(self) -> None:

@@ -49,7 +49,8 @@ class BackgroundSaver:
     """Starts snapshots, and handles their end."""
 
     def __init__(self, machine: Machine, plane: DescriptorWatcher, disk: Disk) -> None:
-        self._machine, self._disk = machine, disk
+        self._machine = machine
+        self._disk = disk
         self._thread: WorkerThreadPool | None = WorkerThreadPool(plane, "save", 1)
         self._current_run: _SnapshotRun | None = None
         #: Held by the thread while it installs a file.
@@ -130,7 +131,8 @@ class BackgroundSaver:
 
     def _submit_batches(self, run: _SnapshotRun, install: Callable[[str], None]) -> None:
         """Pass the encoded data to the writer thread."""
-        snapshot, file = run.snapshot, run.file
+        snapshot = run.snapshot
+        file = run.file
         if run.is_finished or snapshot is None or file is None:
             return
         while run.queued_batch_count < _QUEUED_BATCHES_MAX and (
@@ -184,7 +186,8 @@ class BackgroundSaver:
 
     def finish(self, failure: BaseException | None = None) -> None:
         """End the run, if there is one. Afterwards, its file is either installed or deleted."""
-        run, self._current_run = self._current_run, None
+        run = self._current_run
+        self._current_run = None
         if run is None:
             return
         with self.file_install_lock:
@@ -214,7 +217,8 @@ class BackgroundSaver:
 
     def close(self) -> None:
         """Stop the thread and then the run, so that the run can't submit more jobs."""
-        thread, self._thread = self._thread, None
+        thread = self._thread
+        self._thread = None
         if thread is not None:
             thread.close(wait=True)
         self.cancel_run()

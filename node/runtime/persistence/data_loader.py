@@ -61,7 +61,8 @@ class DataLoader:
         return is_loaded
 
     async def _load_and_open_aof(self, on_slow_or_done: Callable[[], None]) -> bool:
-        machine, config = self._machine, self._machine.config
+        machine = self._machine
+        config = self._machine.config
         remove_stale_temporary_files(machine, self.aof_files.disk)
         try:
             try:
@@ -89,7 +90,8 @@ class DataLoader:
 
     def _adopt_snapshot_if_aof_is_missing(self) -> None:
         """Start a new AOF from the snapshot, which a later save would overwrite. Raises OSError."""
-        path, cluster = self._machine.config.dbfilename, self._machine.cluster
+        path = self._machine.config.dbfilename
+        cluster = self._machine.cluster
         if not self.aof_files.manifest.is_empty or not files.exists(path):
             return
         if cluster is not None and self._machine.config.cluster_durable:
@@ -108,7 +110,8 @@ class DataLoader:
         other nodes. If it exited immediately, its nodes.conf would still list it as a primary, so
         it would fail in the same way after every restart.
         """
-        machine, cluster = self._machine, self._machine.cluster
+        machine = self._machine
+        cluster = self._machine.cluster
         if cluster is None:
             return False
         if _has_other_copy(cluster):
@@ -132,7 +135,8 @@ class DataLoader:
 
     async def _set_aside_corrupt_files(self, on_slow_or_done: Callable[[], None]) -> None:
         """Move the unreadable files of a cluster node aside. May raise OSError."""
-        machine, config = self._machine, self._machine.config
+        machine = self._machine
+        config = self._machine.config
         cluster = machine.cluster
         assert cluster is not None
         machine.loading.begin(0, "corrupt files")
@@ -158,7 +162,9 @@ class DataLoader:
 
     def _iter_load_steps(self, path: str) -> Iterator[None]:
         """Load all data from the files that the configuration specifies."""
-        machine, config, aof = self._machine, self._machine.config, self.aof_files
+        machine = self._machine
+        config = self._machine.config
+        aof = self.aof_files
         if config.appendonly:
             total_bytes = sum(
                 file_size_or_zero(aof.path_in_aof_directory(each.name))
@@ -205,7 +211,8 @@ class DataLoader:
         self, steps: Iterator[None], on_slow_or_done: Callable[[], None]
     ) -> None:
         slice_ends = clocks.monotonic() + _LOAD_BEFORE_SERVING_MAX_S
-        context, effects = self._machine.parts[NodeContext], self._machine.keyspace.effects
+        context = self._machine.parts[NodeContext]
+        effects = self._machine.keyspace.effects
         dirty_before = effects.dirty
         for _ in steps:
             if context.load_compressor.step():

@@ -69,7 +69,8 @@ def rdb_layout(
 
     A partial snapshot has no replication ID or history, which would claim that it has every write.
     """
-    config, metadata = machine.config, snapshot_metadata(machine, is_aof_base=is_aof_base)
+    config = machine.config
+    metadata = snapshot_metadata(machine, is_aof_base=is_aof_base)
     return RdbLayout(
         evolve(metadata, replication_id=None, data_history=None) if is_partial else metadata,
         dialect=dialect or RdbDialect(config.rdb_dialect),
@@ -104,7 +105,8 @@ class FileWriter:
     def __init__(
         self, disk: Disk, path: str, *, incremental_fsync: bool, keeps_reserve: bool = False
     ) -> None:
-        self._disk, self.path = disk, path
+        self._disk = disk
+        self.path = path
         self._keeps_reserve = keeps_reserve
         self._incremental_fsync = incremental_fsync
         self.descriptor = disk.create(path)

@@ -41,7 +41,9 @@ class SpillFiles:
     """
 
     def __init__(self, machine: Machine, disk: Disk, close: Callable[[int], None]) -> None:
-        self._machine, self._disk, self._close_descriptor = machine, disk, close
+        self._machine = machine
+        self._disk = disk
+        self._close_descriptor = close
         #: A weak reference to the current file. Only the functions that read its blocks keep it
         #: alive.
         self._current_file_weakref: Callable[[], _SpillFile | None] = lambda: None

@@ -33,7 +33,8 @@ def remove_stale_temporary_files(machine: Machine, disk: Disk) -> None:
 
 
 def _temporary_file_patterns(machine: Machine) -> Iterator[str]:
-    config, file = machine.config, machine.process.config_file
+    config = machine.config
+    file = machine.process.config_file
     yield temporary_snapshot_path(config.dbfilename, _PID_WILDCARD)
     yield temporary_spill_path(config.dbfilename, _PID_WILDCARD)
     yield temporary_full_sync_path(config.dbfilename, _PID_WILDCARD)

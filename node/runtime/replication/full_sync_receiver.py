@@ -62,7 +62,8 @@ class FullSyncReceiver:
 
         Raise LinkError or OSError on failure.
         """
-        machine, replication = self._machine, self._machine.replication
+        machine = self._machine
+        replication = self._machine.replication
         replication.stats.reset_sync_progress(transfer.total_bytes or 0)
         size = "streamed" if transfer.total_bytes is None else f"{transfer.total_bytes} bytes"
         load_mode = machine.config.repl_diskless_load
@@ -201,7 +202,8 @@ class FullSyncReceiver:
     def _wrap_with_byte_counter(
         self, receive: Callable[[], Awaitable[bytes]]
     ) -> Callable[[], Awaitable[bytes]]:
-        stats, clock = self._machine.replication.stats, self._machine.clock
+        stats = self._machine.replication.stats
+        clock = self._machine.clock
 
         async def receive_counted() -> bytes:
             chunk = await receive()
@@ -226,7 +228,8 @@ class FullSyncReceiver:
 
     async def _set_aside_diverged_writes(self, resync: FullResync) -> None:
         """Set aside the writes that the primary doesn't have. Raises LinkError if that fails."""
-        cluster, replication = self._machine.cluster, self._machine.replication
+        cluster = self._machine.cluster
+        replication = self._machine.replication
         if cluster is None:
             return
         if replication.history_in_own_shard() is None and cluster.total_key_count():
@@ -234,7 +237,8 @@ class FullSyncReceiver:
             with trio.move_on_after(self._machine.config.cluster_node_timeout / 1000):
                 while cluster.planning and cluster.planning.awaits_statuses():  # noqa: ASYNC110
                     await trio.sleep(_POLL_INTERVAL_S)
-        guard, reason = cluster.data_guard, "a full sync is about to replace them"
+        guard = cluster.data_guard
+        reason = "a full sync is about to replace them"
         source = history_up_to(replication.full_sync_source_lineage(resync), resync.offset)
         while True:
             # This node may have been promoted in the meantime.
@@ -292,7 +296,8 @@ class FullSyncReceiver:
     async def _free_old_data(self) -> None:
         """Free the old data first, so that the node doesn't need memory for both datasets."""
         machine = self._machine
-        garbage, started_s = machine.parts[NodeContext].lazy_free, trio.current_time()
+        garbage = machine.parts[NodeContext].lazy_free
+        started_s = trio.current_time()
         while garbage.has_pending_objects or machine.snapshots.current_snapshot is not None:
             # Don't yield right away, so that loading a small snapshot is invisible to clients.
             machine.chores.run_next()
@@ -350,7 +355,8 @@ class FullSyncReceiver:
         file: str | None,
     ) -> tuple[KeyspaceSink, str | None]:
         """Load the snapshot. Return the sink, and `file` if it has been synced to disk."""
-        loading, context = self._machine.loading, self._machine.parts[NodeContext]
+        loading = self._machine.loading
+        context = self._machine.parts[NodeContext]
         self._log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
         sink, reader = self._make_reader(keyspace, functions.load_from_snapshot)
         self._machine.replication.set_incoming_snapshot_metadata(sink.aux_fields)

@@ -41,7 +41,8 @@ class FullSyncSender:
         self._machine = plane.machine
         self._replication = plane.machine.replication
         self._log = log
-        self._persistence, self._saver = persistence, persistence.background_saver
+        self._persistence = persistence
+        self._saver = persistence.background_saver
         self._nursery: trio.Nursery | None = None
         #: Set when the running snapshot has more data or has ended.
         self._snapshot_progress_event = trio.Event()
@@ -84,7 +85,8 @@ class FullSyncSender:
     async def _send_buffered_stream(self, peer: ConnectedReplica) -> None:
         # No timeout is needed here, because the output limit and `repl-timeout` apply to online
         # replicas.
-        is_behind, pause_s = True, 0.0
+        is_behind = True
+        pause_s = 0.0
         while is_behind and self._connected_replicas([peer]):
             has_capacity = _unsent_bytes(peer) <= _UNSENT_BYTES_MAX
             try:
@@ -144,7 +146,8 @@ class FullSyncSender:
     def _is_snapshot_due(self) -> bool:
         if not self._machine.persistence.can_start_background_save:
             return False
-        config, waiting = self._machine.config, self._next_replica_group()
+        config = self._machine.config
+        waiting = self._next_replica_group()
         # Skip the delay for members of a durable shard, which is under-replicated until they are in
         # sync.
         if not self._is_diskless(waiting) or any(peer.durable_member_id for peer in waiting):
@@ -175,7 +178,8 @@ class FullSyncSender:
             self._disconnect_replicas(peers)
 
     async def _send_diskless(self, peers: list[ConnectedReplica]) -> bool:
-        machine, reader = self._machine, peers[0]
+        machine = self._machine
+        reader = peers[0]
         mark = b"%040x" % machine.rng.getrandbits(160)
         layout = rdb_layout(
             machine, dialect=self._rdb_dialect_for(reader), has_functions=reader.wants_functions
@@ -208,7 +212,8 @@ class FullSyncSender:
             self._snapshot_progress_event.set()
 
         self._saver.start_run(BackgroundSaveKind.SNAPSHOT, on_end, feeds_replicas=True)
-        run, snapshot = state.background_save, self._saver.stream_snapshot(layout, on_step)
+        run = state.background_save
+        snapshot = self._saver.stream_snapshot(layout, on_step)
         try:
             await self._send_chunk(peers, b"$EOF:%b\r\n" % mark)
             while self._connected_replicas(peers) and not (
@@ -237,8 +242,10 @@ class FullSyncSender:
             await self._snapshot_progress_event.wait()
 
     async def _send_through_file(self, peers: list[ConnectedReplica]) -> bool:
-        path, state = self._machine.config.dbfilename, self._machine.persistence
-        is_new, save_count = not files.exists(path), state.rdb_save_stats.count
+        path = self._machine.config.dbfilename
+        state = self._machine.persistence
+        is_new = not files.exists(path)
+        save_count = state.rdb_save_stats.count
         if not await self._save_snapshot_file(peers):
             return False
         await self._send_snapshot_file(peers)
@@ -342,7 +349,8 @@ class FullSyncSender:
             now_s = trio.current_time()
             for peer in slow:
                 if sent_bytes.get(peer) != peer.session.sent_bytes:
-                    sent_bytes[peer], progress_at_s[peer] = peer.session.sent_bytes, now_s
+                    sent_bytes[peer] = peer.session.sent_bytes
+                    progress_at_s[peer] = now_s
                 elif now_s - progress_at_s[peer] >= self._machine.config.repl_timeout:
                     self._log.warning("Disconnecting timedout replica (full sync)")
                     self._disconnect_replicas([peer])

@@ -53,8 +53,11 @@ class TlsFiles:
         if not is_tls_enabled(config):
             return {}
         names = (
-            *(config.tls_cert_file, config.tls_key_file, config.tls_dh_params_file),
-            *(config.tls_client_cert_file, config.tls_client_key_file),
+            config.tls_cert_file,
+            config.tls_key_file,
+            config.tls_dh_params_file,
+            config.tls_client_cert_file,
+            config.tls_client_key_file,
         )
         paths = [*(PurePath(name) for name in names if name), *_ca_certificate_paths(config)]
         return {path: _file_digest(path) for path in paths}
@@ -69,7 +72,8 @@ class TlsFiles:
         certificates = certificates_in_use(self._config) if is_enabled else {}
 
         def apply() -> None:
-            self._file_digests, self.contexts = contents, contexts
+            self._file_digests = contents
+            self.contexts = contexts
             self._stats.set_certificates(certificates)
 
         return apply
@@ -144,8 +148,10 @@ def parse_certificate(encoded: bytes) -> Certificate:
 
 def _der_element_span(encoded: bytes, offset: int) -> tuple[int, int]:
     """Return the start and end offsets of the contents of the DER element at `offset`."""
-    size, start = encoded[offset + 1], offset + 2
+    size = encoded[offset + 1]
+    start = offset + 2
     if size >= 0x80:
         width = size - 0x80
-        size, start = int.from_bytes(encoded[start : start + width]), start + width
+        size = int.from_bytes(encoded[start : start + width])
+        start = start + width
     return start, start + size

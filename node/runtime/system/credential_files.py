@@ -131,7 +131,8 @@ def load_credential_files(machine: Machine) -> list[ReloadableCredential[Any]]:
 
     On ConfigError, the server must not start.
     """
-    config, accounts = machine.config, machine.accounts
+    config = machine.config
+    accounts = machine.accounts
     watched: list[ReloadableCredential[Any]] = []
     accounts.read_password_file = _read_bytes
     try:

@@ -50,7 +50,8 @@ class FileLock:
     def release(self) -> None:
         """Release the lock, if it is held."""
         if self._held_lock_file is not None:
-            (path, descriptor), self._held_lock_file = self._held_lock_file, None
+            (path, descriptor) = self._held_lock_file
+            self._held_lock_file = None
             # Closing isn't enough if a program that embeds the server has forked.
             with contextlib.suppress(OSError):
                 files.unlink(path)

@@ -38,7 +38,8 @@ class MemoryMonitor:
         self._next_trim_at_s = 0.0
         #: Whether there has been a burst of requests since the last sample.
         self._has_seen_burst = False
-        self._evicted_count = self._last_grown_bytes = 0
+        self._evicted_count = 0
+        self._last_grown_bytes = 0
         self._timers = machine.timers
         self._timer = self._timers.add(
             "resident_memory", self._sample, self._next_sample_ms, is_essential=True
@@ -89,11 +90,14 @@ class MemoryMonitor:
         return self._timers.next_tick_ms(interval_ms)
 
     def _sample(self) -> None:
-        self._has_seen_burst, self._evicted_count = False, self._budget.evicted_count
+        self._has_seen_burst = False
+        self._evicted_count = self._budget.evicted_count
         if not self._trim_needed:
             return  # The task is trimming the heap, or isn't running.
-        grown_bytes, now_ms = self._grown_bytes(), _now_ms()
-        last_bytes, self._last_grown_bytes = self._last_grown_bytes, grown_bytes
+        grown_bytes = self._grown_bytes()
+        now_ms = _now_ms()
+        last_bytes = self._last_grown_bytes
+        self._last_grown_bytes = grown_bytes
         if (
             self._timers.is_idle
             and grown_bytes == last_bytes

@@ -24,7 +24,9 @@ class AofPositionFile:
 
     def __init__(self, nodes_path: str, boot_id: str, disk: Disk, log: RedisLog) -> None:
         self._path = f"{nodes_path}.position"
-        self._boot_id, self._disk, self._log = boot_id, disk, log
+        self._boot_id = boot_id
+        self._disk = disk
+        self._log = log
         self._descriptor: int | None = None
         self._has_last_write_failed = False
 

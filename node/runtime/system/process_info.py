@@ -31,7 +31,8 @@ class SystemProcess:
         self, serve_others: Callable[[Session], None], stop: Callable[[int], None]
     ) -> None:
         """Set the callbacks that serve other clients and stop the node."""
-        self._serve_clients_callback, self._stop_callback = serve_others, stop
+        self._serve_clients_callback = serve_others
+        self._stop_callback = stop
 
     def serve_other_clients(self, session: Session) -> None:
         """Serve other clients during a long command of `session`."""

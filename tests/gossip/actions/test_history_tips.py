@@ -116,7 +116,8 @@ def test_history_tip_extension_is_not_sent_to_node_without_history_flag() -> Non
 
 def test_reported_history_tip_is_marked_stale_while_sender_is_loading() -> None:
     world = World().cluster(1, 1)
-    primary, replica = world.sims["A"], world.sims["B"]
+    primary = world.sims["A"]
+    replica = world.sims["B"]
     primary.own_offset = 7
     world.run(2_000)
     report = replica.view_of("A").data_report

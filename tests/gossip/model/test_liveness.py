@@ -39,7 +39,8 @@ def test_parsed_gossip_section_is_reused_for_same_node_numbering() -> None:
     numbers = NodeBitIndex()
     for number in range(3):
         numbers.bit_of(f"{number:040x}")
-    suspect, unknown_node = make_gossip_entry(2, NOW_S, NodeFlag.PFAIL), make_gossip_entry(9, NOW_S)
+    suspect = make_gossip_entry(2, NOW_S, NodeFlag.PFAIL)
+    unknown_node = make_gossip_entry(9, NOW_S)
     gossip = (suspect, make_gossip_entry(0, NOW_S), make_gossip_entry(1, NOW_S - 1), unknown_node)
     parsed = parse_gossip_section(gossip, numbers)
     assert parsed.reply_masks_by_second == {NOW_S: 0b01, NOW_S - 1: 0b10}

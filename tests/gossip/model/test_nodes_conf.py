@@ -18,7 +18,10 @@ from clustrio.gossip.model.nodes_conf import (
 from clustrio.gossip.protocol.messages import NodeFlag, format_slots
 
 DATA = Path(__file__).parents[2] / "data" / "wire"
-A, B, C, SHARD = ("a" * 40, "0123456789" * 4, "f0" * 20, "5" * 40)
+A = "a" * 40
+B = "0123456789" * 4
+C = "f0" * 20
+SHARD = "5" * 40
 SEED = 20_070_302
 
 

@@ -17,7 +17,8 @@ from clustrio.gossip.model.slot_record import (
 
 from ...support.gossip_world import World, id_of
 
-A, B = id_of("A"), id_of("B")
+A = id_of("A")
+B = id_of("B")
 RECORD = SlotRecord(
     offset=77,
     migrating_to=((1, B), (2, A), (3, B)),
@@ -46,8 +47,17 @@ def test_replica_syncs_slot_record_to_nodes_conf() -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        *("", "-1", "1\n", "9" * 21, "0;", "0;unknown:1", "0;incoming:x", "0;incoming:16384"),
-        *("0;incoming:0-99999999999999", "0;migrating:short:1", "0;gained:::1:1"),
+        "",
+        "-1",
+        "1\n",
+        "9" * 21,
+        "0;",
+        "0;unknown:1",
+        "0;incoming:x",
+        "0;incoming:16384",
+        "0;incoming:0-99999999999999",
+        "0;migrating:short:1",
+        "0;gained:::1:1",
         f"0;migrating:{A}:1;migrating:{B}:1",
         f"0;released:{A}::{B}:{B}:1",
         f"0;released:{A}:,:{B}:{B}:1",

@@ -106,7 +106,8 @@ def test_claim_takes_owned_slot_only_with_greater_config_epoch(difference: int, 
 @pytest.mark.parametrize("may_follow", [True, False])
 def test_shard_losing_last_slot_replicates_new_owner_if_migration_allowed(may_follow: bool) -> None:
     world = World().cluster(3, 1, allow_replica_migration=may_follow)
-    primary, replica = world.sims["A"], world.sims["D"]
+    primary = world.sims["A"]
+    replica = world.sims["D"]
     for sim in (primary, replica):
         receive_claim(sim, "B", sim.view_of("B").slot_mask | first_primary_slot_mask(world), 50)
     expected = id_of("B") if may_follow else None
@@ -189,7 +190,8 @@ def test_unconfirmed_claim_prevents_a_new_epoch_once_its_slot_is_no_longer_migra
 def test_claim_needs_no_confirmation_once_its_slots_have_been_given_away() -> None:
     """A target that stops responding would otherwise delay the writes to all of our slots."""
     world = World().cluster(3)
-    node, target = world.sims["A"], world.sims["A"].view_of("B")
+    node = world.sims["A"]
+    target = world.sims["A"].view_of("B")
     world.freeze("B")
     slots = mask_to_bitmap(target.slot_mask | 1)
     claim = Pong(world.sims["B"].header(slots=slots, config_epoch=9, current_epoch=9))

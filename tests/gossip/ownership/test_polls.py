@@ -18,7 +18,8 @@ def start_poll(world: World) -> int:
 
 def is_endorsed_by_reply(world: World, text: str, *, is_inbound: bool = False) -> bool:
     """Start a poll on A, and deliver only this reply from B."""
-    node, number = world.sims["A"], start_poll(world)
+    node = world.sims["A"]
+    number = start_poll(world)
     text = text.format(n=number, old=number - 1, new=number + 1, a=id_of("A"), c=id_of("C"))
     link = node.view_of("B").inbound_link if is_inbound else node.view_of("B").outbound_link
     assert link is not None
@@ -43,7 +44,8 @@ def test_voter_only_endorses_claim_that_it_has_recorded(is_newer: bool) -> None:
     world.sims["C"].run_command_ok(commands.BumpEpoch())
     world.run(1000)
     world.cut("C")
-    state, slots = world.sims["A"].core.state, 1 << 16383
+    state = world.sims["A"].core.state
+    slots = 1 << 16383
     epoch = world.sims["A"].view_of("C").config_epoch
     state.current_epoch = state.myself.config_epoch = epoch + is_newer
     state.assign_slots(slots, state.myself)
@@ -56,7 +58,8 @@ def test_voter_only_endorses_claim_that_it_has_recorded(is_newer: bool) -> None:
 @pytest.mark.parametrize("is_ping_older", [False, True])
 def test_pong_of_valkey_voter_counts_unless_its_ping_predates_poll(is_ping_older: bool) -> None:
     world = World().cluster(3)
-    node, voter = world.sims["A"], world.sims["A"].view_of("B")
+    node = world.sims["A"]
+    voter = world.sims["A"].view_of("B")
     voter.supports_data_history = False
     world.cut("A")
     if is_ping_older:
@@ -77,8 +80,19 @@ def test_poll_reply_only_counts_on_outbound_link(is_inbound: bool) -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        *("", "\xff", "yes", "yes -1", "no {n}", "yes {old}", "yes {new}", "ask 1", "ask 1 16384"),
-        *("yes {n} x", "yes {n} x:99:0", "yes {n} {c}:99:16384", "yes {n} {a}:99:0"),
+        "",
+        "\xff",
+        "yes",
+        "yes -1",
+        "no {n}",
+        "yes {old}",
+        "yes {new}",
+        "ask 1",
+        "ask 1 16384",
+        "yes {n} x",
+        "yes {n} x:99:0",
+        "yes {n} {c}:99:16384",
+        "yes {n} {a}:99:0",
         "yes {n} {c}:99999999999999999999:0",
     ],
 )

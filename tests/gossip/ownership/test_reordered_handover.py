@@ -18,7 +18,8 @@ def hand_over(world: World, name: str) -> None:
 def test_late_step_down_does_not_undo_a_later_promotion() -> None:
     """A's packets to D are delayed, so D never sees A as a replica."""
     world = World().cluster(3, 2, has_signed_links=True)
-    a, d = world.sims["A"], world.sims["D"]
+    a = world.sims["A"]
+    d = world.sims["D"]
     world.drop = lambda sender, receiver, _: sender + receiver == "AD" and d.myself.is_primary
     hand_over(world, "D")
     delayed = a.header()
@@ -50,7 +51,8 @@ def test_step_down_for_an_unknown_successor_keeps_the_slots_assigned() -> None:
 
 def test_late_heartbeat_of_former_primary_does_not_block_failback() -> None:
     world = World().cluster(3, 1)
-    a, d = world.sims["A"], world.sims["D"]
+    a = world.sims["A"]
+    d = world.sims["D"]
     d.run_command_ok(commands.Failover())
     while a.myself.is_primary:
         delayed = a.header()
@@ -65,7 +67,8 @@ def test_paused_offset_of_an_expired_attempt_does_not_start_an_election(
     kind: type[Ping | Pong],
 ) -> None:
     world = World().cluster(3, 1, node_timeout_ms=15_000)
-    a, d = world.sims["A"], world.sims["D"]
+    a = world.sims["A"]
+    d = world.sims["D"]
     d.run_command_ok(commands.Failover())
     world.network.cut(a.index, d.index)
     world.run(5_700)
@@ -87,7 +90,8 @@ def test_paused_offset_of_an_expired_attempt_does_not_start_an_election(
 @pytest.mark.parametrize("how", ["reshard", "flush"])
 def test_winner_can_leave_its_shard_immediately(how: str) -> None:
     world = World().cluster(3, 1)
-    b, d = world.sims["B"], world.sims["D"]
+    b = world.sims["B"]
+    d = world.sims["D"]
     hand_over(world, "D")
     d.run_command_ok(commands.DelSlots(tuple(range(1, 5461))))
     if how == "reshard":
@@ -107,7 +111,8 @@ def test_winner_can_leave_its_shard_immediately(how: str) -> None:
 def test_heartbeat_sent_during_election_does_not_undo_its_result(receiver: str) -> None:
     """The winner's announcement can overtake it on the other link, in the same current epoch."""
     world = World().cluster(3, 2)
-    winner, sim = world.sims["D"], world.sims[receiver]
+    winner = world.sims["D"]
+    sim = world.sims[receiver]
     assert winner.myself.replica_of == world.sims["G"].myself.replica_of == id_of("A")
     winner.run_command_ok(commands.Failover(force=True))
     delayed = winner.header()
@@ -121,7 +126,8 @@ def test_heartbeat_sent_during_election_does_not_undo_its_result(receiver: str) 
 def test_winner_can_give_its_slots_to_a_node_with_a_smaller_epoch() -> None:
     """Its heartbeats then look like delayed ones, but they must not be ignored forever."""
     world = World().cluster(3, 1)
-    winner, sim = world.sims["D"], world.sims["B"]
+    winner = world.sims["D"]
+    sim = world.sims["B"]
     winner.run_command_ok(commands.Failover(force=True))
     as_replica = winner.header()
     world.run_until(lambda: world.perceived_owners(0) == {"D"})

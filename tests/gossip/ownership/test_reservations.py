@@ -34,10 +34,8 @@ def reserve_epoch(world: World, name: str, epoch: int = 50) -> commands.CommandR
     request = commands.ReserveEpoch()
     state = world.sims[name].core.state
     # Continue a reservation of this epoch, instead of choosing the next free one.
-    state.ownership.epoch_reservation.epoch, state.ownership.epoch_reservation.requested_at = (
-        epoch,
-        0,
-    )
+    state.ownership.epoch_reservation.epoch = epoch
+    state.ownership.epoch_reservation.requested_at = 0
     world.sims[name].run_command(request)
     world.run(5)
     return world.sims[name].run_command(request)
@@ -97,7 +95,8 @@ def test_candidate_that_missed_a_reservation_cannot_win_the_reserved_epoch() -> 
 @pytest.mark.slow
 def test_candidate_retries_promptly_if_epoch_reservation_overtakes_election() -> None:
     world = World().cluster(3, 2, node_timeout_ms=5 * NODE_TIMEOUT_MS, allows_fast_failover=True)
-    best, sibling = world.sims["D"], world.sims["G"]
+    best = world.sims["D"]
+    sibling = world.sims["G"]
     world.sims["A"].own_offset += 10
     world.run(NODE_TIMEOUT_MS)
     world.kill("A")
@@ -191,10 +190,12 @@ def test_epoch_reservation_counts_voters_that_never_set_no_endorsement_flag() ->
 @pytest.mark.slow
 def test_epoch_collision_in_minority_is_resolved_only_after_partition_heals() -> None:
     world = make_five_shard_cluster()
-    mover, peer = world.sims["B"], world.sims["C"]
+    mover = world.sims["B"]
+    peer = world.sims["C"]
     world.cut("B", "C", "G", "H")
     epoch = max(mover.myself.config_epoch, peer.myself.config_epoch)
-    mover.myself.config_epoch = peer.myself.config_epoch = epoch
+    mover.myself.config_epoch = epoch
+    peer.myself.config_epoch = epoch
     world.run(3 * NODE_TIMEOUT_MS)
     # On a failure, pytest would take a minute to format the whole state.
     minority_epoch = mover.myself.config_epoch
@@ -228,7 +229,8 @@ def iter_cluster_ast_nodes() -> Iterator[tuple[str, ast.AST]]:
 
 @pytest.mark.slow
 def test_only_the_epochs_module_assigns_a_nodes_own_config_epoch() -> None:
-    assignments, grants = set(), set()
+    assignments = set()
+    grants = set()
     for path, node in iter_cluster_ast_nodes():
         match node:
             case ast.Attribute(target, "config_epoch", ast.Store()):

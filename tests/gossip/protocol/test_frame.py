@@ -13,10 +13,16 @@ from ...support.bus_frames import ALL_FRAMES, GOLDEN_FRAMES, HEADER
 
 DEFAULT_LIMITS = FrameLimits()
 UNKNOWN_NODE_LIMITS = FrameLimits(is_unknown_node=True)
-PING, PONG, MEET, FAIL, PUBLISH, AUTH_REQUEST, UPDATE, MODULE, SHARD, LIGHT = (
-    *(0, 1, 2, 3, 4, 5, 7, 9, 10),
-    0x8000,
-)
+PING = 0
+PONG = 1
+MEET = 2
+FAIL = 3
+PUBLISH = 4
+AUTH_REQUEST = 5
+UPDATE = 7
+MODULE = 9
+SHARD = 10
+LIGHT = 0x8000
 
 
 def feed_and_read_frames(reader: FrameReader, chunk: bytes) -> list[bytes]:

@@ -25,8 +25,10 @@ def make_ping(number: int) -> Ping:
 
 
 def test_template_builds_and_reads_the_same_frames_as_the_encoder() -> None:
-    template, later = Template(encode(make_ping(1)), make_ping(1)), make_ping(500)
-    gossip, tip = encode_gossip_section(later.gossip), encode_extension(later.extensions[-1])
+    template = Template(encode(make_ping(1)), make_ping(1))
+    later = make_ping(500)
+    gossip = encode_gossip_section(later.gossip)
+    tip = encode_extension(later.extensions[-1])
     assert template.fill(500, 1000, gossip, tip) == encode(later)
     assert template.match(encode(later)) == (500, 1000)
     assert GOSSIP_ENTRY_PARTS.unpack(gossip) == (b"b" * 40, 500, b"10.0.0.2".ljust(46, b"\0"), 2)
@@ -41,6 +43,8 @@ def test_template_rejects_a_change_to_any_other_byte() -> None:
         if template.match(frame[:index] + bytes([frame[index] ^ 0x80]) + frame[index + 1 :])
     ]
     # The first bit of the offset would make it too large.
-    offset, ping_time, gossip = range(33, 40), range(2229, 2237), range(2256, 2360)
+    offset = range(33, 40)
+    ping_time = range(2229, 2237)
+    gossip = range(2256, 2360)
     assert ignored == [*offset, *ping_time, *gossip, *range(len(frame) - 40, len(frame))]
     assert template.match(frame + b"\0") is template.match(frame[:-1]) is None

@@ -30,7 +30,8 @@ def test_signed_bus_stream_verifies_with_any_chunk_sizes(seed: int) -> None:
         assert len(proof) == INITIAL_PROOF_BYTES
         receiver.verify_proof(proof)
         frames = [rng.randbytes(size) for size in (1, 2256, MAX_RECORD_CONTENT_BYTES, 200_000, 7)]
-        data, received = b"".join(map(sender.sign, frames)), b""
+        data = b"".join(map(sender.sign, frames))
+        received = b""
         while data:
             size = rng.choice((1, 3, 19, 70_000))
             received += receiver.verify_and_unwrap(data[:size])

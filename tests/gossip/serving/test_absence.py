@@ -61,7 +61,8 @@ def test_resumed_node_reads_queued_messages_before_dropping_silent_link() -> Non
     world.run_until(lambda: sim.view_of("B").ping_sent_at is not None)
     world.freeze("A")
     world.run(TIMEOUT_MS - 100)
-    inbox, sim.events_queued_while_paused = sim.events_queued_while_paused, []
+    inbox = sim.events_queued_while_paused
+    sim.events_queued_while_paused = []
     sim.is_paused = False
     # The timer comes first.
     sim.apply_outputs(sim.core.tick(world.now))
@@ -89,7 +90,8 @@ def test_pongs_queued_during_pause_do_not_count_toward_majority() -> None:
     assert world.perceived_owners(0) == {"D"}
     sim.changes.clear()
     # The timer fires first, and the queued messages are delivered slightly later.
-    inbox, sim.events_queued_while_paused = sim.events_queued_while_paused, []
+    inbox = sim.events_queued_while_paused
+    sim.events_queued_while_paused = []
     sim.is_paused = False
     sim.apply_outputs(sim.core.tick(world.now))
     world.run(1)

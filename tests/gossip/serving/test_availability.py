@@ -141,7 +141,8 @@ def test_event_without_table_entry_fails_assertion_and_has_no_effect() -> None:
     core = world.sims["A"].core
     for old, event in product(Phase, PhaseEvent):
         row = availability.PHASE_TRANSITIONS[old]
-        core.state.availability.phase, turn = old, core._start_turn(world.now)
+        turn = core._start_turn(world.now)
+        core.state.availability.phase = old
         availability.report_event(turn, event)
         new = core.state.availability.phase
         assert new is row.get(event, old)
@@ -174,7 +175,8 @@ def test_phase_that_contradicts_other_state_breaks_an_invariant() -> None:
         ("D", Phase.FENCED, DataState.VERIFIED, False, "without slots is fenced"),
     ):
         state = world.sims[name].core.state
-        state.availability.phase, state.availability.data_state = phase, data_state
+        state.availability.phase = phase
+        state.availability.data_state = data_state
         state.fencing.holds_reads = holds_reads
         with pytest.raises(invariants.BrokenInvariant, match=rule):
             invariants.check_all(state)

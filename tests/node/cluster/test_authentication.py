@@ -19,7 +19,8 @@ from clustrio.slots.address import Address
 from ...support.clustered_node import SilentBus
 from ...support.memory_node import Failure, MemoryClient, MemoryNode
 
-OLD_SECRET, NEW_SECRET = "the-secret-of-yesterday", "the-secret-of-today"
+OLD_SECRET = "the-secret-of-yesterday"
+NEW_SECRET = "the-secret-of-today"
 LOCAL_ADDRESS = Address("127.0.0.1", 6379)
 SYNTAX_ERROR = Failure("ERR syntax error")
 
@@ -55,7 +56,8 @@ def run_handshake(
     introduction: OutboundHandshake, link: MemoryClient, tamper: Callable[[bytes], bytes] = bytes
 ) -> list[bytes]:
     """Run a handshake, and return its four messages."""
-    messages, request = [], introduction.first_request()
+    messages = []
+    request = introduction.first_request()
     while request:
         messages += [request, tamper(reply_to(link, tamper(request)))]
         request = introduction.on_line(messages[-1])
@@ -169,10 +171,8 @@ def test_node_auth_rejects_tampered_greeting(source: Member, target: Member, fie
     }[field]
     for name in "ab":
         target.call("ACL", "SETUSER", name, "on", "+@all")
-    link, introduction = (
-        target.connect(),
-        source.start_handshake(expected, login_for_user(b"a"), address),
-    )
+    link = target.connect()
+    introduction = source.start_handshake(expected, login_for_user(b"a"), address)
     with pytest.raises(NodeAuthError, match="different cluster secrets"):
         run_handshake(introduction, link, lambda data: data.replace(old.encode(), new.encode()))
     assert is_unauthenticated(link)
@@ -194,17 +194,16 @@ def test_node_auth_rejects_replayed_handshake_messages(source: Member, target: M
 
 
 def test_node_auth_challenge_allows_only_one_attempt(source: Member, target: Member) -> None:
-    link, introduction = target.connect(), source.start_handshake(target)
+    link = target.connect()
+    introduction = source.start_handshake(target)
     proof = introduction.on_line(reply_to(link, introduction.first_request()))
     assert "WRONGPASS" in link.call("AUTH", "CLUSTER-NODE", "PROOF", "00")
     assert reply_to(link, proof) == b"-ERR syntax error"
 
 
 def test_node_auth_rejects_proof_made_for_cluster_bus(source: Member, target: Member) -> None:
-    link, greeting = (
-        target.connect(),
-        source.start_handshake(target).first_request().split(b"\r\n")[-2],
-    )
+    link = target.connect()
+    greeting = source.start_handshake(target).first_request().split(b"\r\n")[-2]
     challenge = link.call("AUTH", "CLUSTER-NODE", "GREETING", greeting)
     signer = Signer(bytes.fromhex(greeting[:32].decode()), bytes.fromhex(challenge[:32]), True)
     signer.set_secrets([OLD_SECRET])

@@ -22,7 +22,9 @@ from clustrio.slots.hashing import key_slot
 from ...support.clustered_node import SilentBus, node_serving_slots
 from ...support.memory_node import Failure, MemoryNode
 
-OWN_ID, PEER_ID, OTHER_ID = "a" * 40, "b" * 40, "c" * 40
+OWN_ID = "a" * 40
+PEER_ID = "b" * 40
+OTHER_ID = "c" * 40
 _ALL_SLOT_STATS_ARGS = b"CLUSTER SLOT-STATS SLOTSRANGE 0 16383".split()
 TWO_PRIMARY_CLUSTER = StoredCluster(
     (
@@ -36,7 +38,8 @@ TWO_PRIMARY_CLUSTER = StoredCluster(
 
 def replica_of_peer() -> MemoryNode:
     """Return a replica whose primary owns all slots. A third node owns none."""
-    primary, replica = NodeFlag.PRIMARY, NodeFlag.MYSELF | NodeFlag.REPLICA
+    primary = NodeFlag.PRIMARY
+    replica = NodeFlag.MYSELF | NodeFlag.REPLICA
     nodes = (
         StoredNode(OWN_ID, "127.0.0.1", 6379, 16379, replica, PEER_ID),
         StoredNode(
@@ -72,7 +75,8 @@ def test_cluster_setslot_flushes_bus_before_replying() -> None:
     """The operator contacts other nodes next, and those requests must not overtake the bus
     packets.
     """
-    node, bus = MemoryNode(cluster_enabled="yes"), RecordingBus()
+    node = MemoryNode(cluster_enabled="yes")
+    bus = RecordingBus()
     cluster = node.machine.enable_cluster_mode(bus, TWO_PRIMARY_CLUSTER)
     header = GossipTurn(
         cluster.core.state, cluster.core.config, Random(1), cluster, 0
@@ -203,7 +207,8 @@ def test_slot_stats_counts_keys_of_owned_slots() -> None:
 
 
 def test_slot_stats_are_reset_when_the_owner_of_a_slot_changes() -> None:
-    moved, kept = key_slot(b"a"), key_slot(b"b")
+    moved = key_slot(b"a")
+    kept = key_slot(b"b")
     node = node_serving_slots([moved, kept])
     node.call("CONFIG", "SET", "cluster-slot-stats-enabled", "yes")
     node.send(("GET", "a"), ("GET", "b"))
@@ -355,7 +360,8 @@ def test_primary_shares_keyspace_events_with_cluster_only_if_enabled() -> None:
 @pytest.mark.parametrize("step_ms", [3_600_000, -3_600_000])
 def test_times_on_the_bus_follow_a_step_of_the_wall_clock(step_ms: int) -> None:
     node = MemoryNode(cluster_enabled="yes")
-    cluster, clock = node.machine.enable_cluster_mode(SilentBus(), None), node.machine.clock
+    cluster = node.machine.enable_cluster_mode(SilentBus(), None)
+    clock = node.machine.clock
     clock.now_ms += step_ms
     cluster.tick()
     assert cluster.core.state.to_unix_ms(clock.monotonic_ms) == clock.now_ms
@@ -374,9 +380,11 @@ def test_routing_change_only_visits_waiters_of_slots_that_are_not_served(
 ) -> None:
     slots = [key_slot(b"a"), key_slot(b"b")]
     node = node_serving_slots(slots)
-    staying, leaving = node.connect(), node.connect()
+    staying = node.connect()
+    leaving = node.connect()
     assert staying.send(("BLPOP", "a", 0)) == leaving.send(("BLPOP", "b", 0)) == []
-    route, routed = router.route_blocked_client, []
+    route = router.route_blocked_client
+    routed = []
 
     def record(view: router.RoutingState, key: bytes, **options: bool) -> object:
         routed.append(key)

@@ -29,7 +29,9 @@ from ...support.clustered_node import SilentBus, node_serving_slots
 from ...support.histories import LONGEST_RECORD, REPLID, handshake_with_history_reply
 from ...support.memory_node import START_MS, Failure, MemoryNode
 
-OWN_ID, PEER_ID, SHARD_ID = "a" * 40, "b" * 40, "c" * 40
+OWN_ID = "a" * 40
+PEER_ID = "b" * 40
+SHARD_ID = "c" * 40
 STORED_RECORD = HistoryRecord(SHARD_ID, 100, (BranchTip(3, 1, UNFINISHED_BRANCH_OFFSET, "e" * 16),))
 
 
@@ -40,7 +42,8 @@ def restarted_primary(
 
     A silent peer is its replica, unless `is_alone`.
     """
-    own_slots, flags = mask_to_bitmap(ALL_SLOTS), NodeFlag.MYSELF | NodeFlag.PRIMARY
+    own_slots = mask_to_bitmap(ALL_SLOTS)
+    flags = NodeFlag.MYSELF | NodeFlag.PRIMARY
     role = (NodeFlag.PRIMARY, None) if is_alone else (NodeFlag.REPLICA, OWN_ID)
     nodes = (
         StoredNode(
@@ -74,7 +77,8 @@ def tick_until_serving(node: MemoryNode, cluster: Cluster) -> None:
 
 
 def check_history_can_be_stored_and_sent(node: MemoryNode, cluster: Cluster) -> None:
-    record, tip = node.machine.replication.lineage.history_record, cluster.history_tip()
+    record = node.machine.replication.lineage.history_record
+    tip = cluster.history_tip()
     assert len(record.encode_aof_line()) < 1_024
     assert parse_history_record(record.encode()) == record
     assert tip is not None
@@ -200,8 +204,10 @@ def test_malformed_replconf_history_returns_error_or_valid_offer() -> None:
 
 @pytest.mark.slow
 def test_fuzzed_psync_replies_abort_handshake_or_leave_valid_history(seed: int) -> None:
-    rng, (node, cluster) = Random(seed), restarted_primary(history_entry(STORED_RECORD))
-    replication, accepted_count = node.machine.replication, 0
+    rng = Random(seed)
+    (node, cluster) = restarted_primary(history_entry(STORED_RECORD))
+    replication = node.machine.replication
+    accepted_count = 0
     numbers = (b"0", b"1", b"101", b"-500", b"9" * 17, b"9" * 19, b"9" * 30, b"9" * 1_500)
     for _ in range(500):
         record = rng.choice((STORED_RECORD, *EXTREME_RECORDS.values()))
@@ -239,7 +245,8 @@ def test_full_sync_sets_aside_data_missing_on_source_despite_stale_status(
     source_offset: int, may_discard: bool
 ) -> None:
     _, cluster = restarted_primary(history_entry(STORED_RECORD))
-    guard, source = cluster.data_guard, history_up_to(STORED_RECORD.lineage, source_offset)
+    guard = cluster.data_guard
+    source = history_up_to(STORED_RECORD.lineage, source_offset)
     # The source sent this status before it restarted, when it still had every write of its branch.
     guard.other_primaries_histories = lambda: [STORED_RECORD.lineage]
     assert guard.prepare_to_discard_keys("of a full sync", source=source) == may_discard
@@ -268,7 +275,8 @@ def has_key(node: MemoryNode) -> bool:
 def test_a_restarted_primary_deletes_no_key_until_it_is_serving(cause: str) -> None:
     node, cluster = restarted_primary(history_entry(STORED_RECORD))
     make_key_deletable(node, cause)
-    phase, seen = Phase.STARTING, set()
+    phase = Phase.STARTING
+    seen = set()
     while phase is not Phase.SERVING:
         assert has_key(node), phase
         assert node.clock.now_ms < START_MS + 60_000

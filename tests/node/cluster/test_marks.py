@@ -44,7 +44,8 @@ def take_records(replica: MemoryClient) -> list[SlotRecord]:
 
 
 def test_setslot_applies_immediately_but_replies_after_replica_ack(pair: MigrationPair) -> None:
-    replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
+    replica = attach_replica(pair, "slot-marks")
+    operator = pair.a.connect()
     assert operator.send(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id)) == []
     assert pair.a.cluster.routing_state.table.migrating == {5: pair.b.id}
     assert [record.migrating_to for record in take_records(replica)] == [((5, pair.b.id),)]
@@ -57,7 +58,8 @@ def test_setslot_applies_immediately_but_replies_after_replica_ack(pair: Migrati
 def test_setslot_without_replica_ack_is_not_rolled_back(
     pair: MigrationPair, is_disconnected: bool
 ) -> None:
-    replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
+    replica = attach_replica(pair, "slot-marks")
+    operator = pair.a.connect()
     operator.send(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
     assert take_records(replica)
     if is_disconnected:
@@ -74,7 +76,8 @@ def test_setslot_node_on_target_only_takes_slot_with_majority(
     pair: MigrationPair, has_majority: bool
 ) -> None:
     assert pair.a.call("CLUSTER", "SETSLOT", 9000, "IMPORTING", pair.b.id) == "OK"
-    replica, table = attach_replica(pair, "slot-marks"), pair.a.cluster.routing_state.table
+    replica = attach_replica(pair, "slot-marks")
+    table = pair.a.cluster.routing_state.table
     assert pair.a.send(("CLUSTER", "SETSLOT", 9000, "NODE", pair.a.id, "TIMEOUT", 50)) == []
     assert table.owner(9000) == pair.b.id
     if not has_majority:
@@ -88,7 +91,8 @@ def test_setslot_node_on_target_only_takes_slot_with_majority(
 
 def test_demoted_primary_writes_nothing_for_waiting_setslot(pair: MigrationPair) -> None:
     """A write of its own would make its stream differ from that of the new primary."""
-    replica, operator = attach_replica(pair, "slot-marks"), pair.a.connect()
+    replica = attach_replica(pair, "slot-marks")
+    operator = pair.a.connect()
     operator.send_undecoded(("CLUSTER", "SETSLOT", 5, "MIGRATING", pair.b.id))
     take_outbox_bytes(replica)
     replication = pair.a.machine.replication

@@ -49,8 +49,10 @@ class FormerOwner(ClusteredNode):
         self.storage = self.machine.persistence.set_aside_files = FakeFiles()
         self.machine.replication.add_unstreamed_writes_to_offset()
         lineage = self.machine.replication.lineage
-        lineage.branch_tips, lineage.last_write_offset = HISTORY, 100
-        self.guard, self.outdated = self.cluster.data_guard, self.cluster.outdated_keys
+        lineage.branch_tips = HISTORY
+        lineage.last_write_offset = 100
+        self.guard = self.cluster.data_guard
+        self.outdated = self.cluster.outdated_keys
         self.guard.other_primaries_histories = lambda: [OLDER_HISTORY]
         self.table = self.cluster.routing_state.table
         self.table.assign_all(range(3), B)
@@ -129,7 +131,8 @@ def test_former_primary_counts_as_copy_once_and_only_if_it_answers(
     changes: Changes, expected: bool
 ) -> None:
     node = FormerOwner()
-    node.cluster.core.state.nodes[A], node.clock.monotonic_ms = Turn("a1", changes).a, NOW
+    node.cluster.core.state.nodes[A] = Turn("a1", changes).a
+    node.clock.monotonic_ms = NOW
     node.machine.replication.link_state = LinkState.CONNECTED
     node.guard.record_followed_primary(A)
     assert node.may_discard() == expected

@@ -88,7 +88,8 @@ def shard_of(node: MemoryNode) -> Shard:
 
 
 def test_new_durable_primary_holds_replies_until_its_term_is_committed(node: MemoryNode) -> None:
-    shard, offset = shard_of(node), node.machine.replication.offset
+    shard = shard_of(node)
+    offset = node.machine.replication.offset
     assert shard.end_pass() == (offset, offset)
     shard.on_aof_written(offset)
     assert shard.end_pass() == (offset, 0)
@@ -103,7 +104,8 @@ def test_durable_primary_is_ready_once_its_term_is_committed(node: MemoryNode) -
 
 
 def test_requests_and_health_checks_agree_after_a_stall_between_ticks(node: MemoryNode) -> None:
-    shard, cluster = shard_of(node), node.machine.cluster
+    shard = shard_of(node)
+    cluster = node.machine.cluster
     assert cluster is not None
 
     def health() -> tuple[bool, bool, bool]:
@@ -160,8 +162,10 @@ def test_durable_ack_counts_only_on_replicas_current_connection(node: MemoryNode
     member = shard_of(node).member
     assert member is not None
     assert member.state.primary_state is not None
-    term, followers = member.state.term, member.state.primary_state.followers
-    old, link = node.connect(), node.connect()
+    term = member.state.term
+    followers = member.state.primary_state.followers
+    old = node.connect()
+    link = node.connect()
     assert link.call("ACK", term, 5).startswith("ERR unknown command")
     for each in (old, link):
         each.call("REPLCONF", "attach", f"other attach {term} -")
@@ -207,10 +211,12 @@ def test_durable_node_saves_boot_id_once_appendfsync_is_not_always(
 
 
 def test_durable_member_ignores_out_of_range_values_in_bus_messages(node: MemoryNode) -> None:
-    shard, other = shard_of(node), "b" * 40
+    shard = shard_of(node)
+    other = "b" * 40
     assert shard.member is not None
     shard.on_aof_written(node.machine.replication.offset)
-    state, term = shard.member.state, shard.promised_term + 1
+    state = shard.member.state
+    term = shard.promised_term + 1
     for message in (Vote(0, (1 << 63) - 1), Heartbeat(term, 1), AttachReply(term, 1, 1)):
         shard.bus.receive(other, f"{shard.shard_id} {encode_message(message)}".encode())
     assert (state.highest_seen_term, state.primary_id, state.is_attached_to_primary) == (

@@ -38,7 +38,8 @@ class DurableTestNode(ClusteredNode):
 
     def __init__(self) -> None:
         super().__init__(cluster_durable="yes", appendonly="yes", cluster_node_timeout=2000)
-        self.shard, self.members = self.cluster.durable_shard, self.cluster.shard_members
+        self.shard = self.cluster.durable_shard
+        self.members = self.cluster.shard_members
         self.sent: list[BusMessage] = []
         self.shard.bus.send = self._post  # type: ignore[method-assign]
         self.shard.start()
@@ -57,11 +58,13 @@ class DurableTestNode(ClusteredNode):
 
     def attach(self, node_id: str) -> None:
         node = self.nodes[node_id]
-        node.flags, node.replica_of = NodeFlag.REPLICA, self.id
+        node.flags = NodeFlag.REPLICA
+        node.replica_of = self.id
         node.shard_id = self.nodes[self.id].shard_id
 
     def run(self, duration_ms: int = 1000) -> DurableMembership:
-        shard, term = self.shard, self.shard.promised_term
+        shard = self.shard
+        term = self.shard.promised_term
         for _ in range(duration_ms // 100):
             self.machine.clock.monotonic_ms += 100
             shard.on_aof_written(offset := self.machine.replication.offset)
@@ -133,7 +136,8 @@ def test_a_replica_does_not_join_a_shard_whose_id_is_invalid_on_the_bus() -> Non
 
 
 def test_a_witness_that_has_become_a_replica_still_votes_as_the_witness() -> None:
-    node, since = DurableTestNode(), ConfigVersion(1, 3)
+    node = DurableTestNode()
+    since = ConfigVersion(1, 3)
     assert node.call("CLUSTER", "REPLICATE", OTHER_ID) == "OK"
     node.receive_bus_message(OTHER_ID, messages.Heartbeat(1, 1), shard_id=OTHER_ID)
     node.receive_bus_message(OTHER_ID, messages.WitnessUpdate(1, 1, OTHER_ID, since))
@@ -149,10 +153,12 @@ def test_a_member_without_its_log_does_not_vote_as_a_witness(shard_id: str) -> N
     """A witness doesn't compare logs, so it could elect a member that is missing acknowledged
     writes.
     """
-    node, version = DurableTestNode(), ConfigVersion(1, 3)
+    node = DurableTestNode()
+    version = ConfigVersion(1, 3)
     node.shard.driver.join_shard(shard_id)
     config = ShardConfig(version, (node.id, REPLICA_ID), 1, witness=Witness(WITNESS_ID, version))
-    log, slots = (ConfigEntry(0, 9, config),), node.shard.slots
+    log = (ConfigEntry(0, 9, config),)
+    slots = node.shard.slots
     stale = Member(
         REPLICA_ID, "ours", 2000, Random(1), slots, 0, hard_state=HardState(1), history=log, end=9
     )
@@ -173,7 +179,8 @@ def test_restart_ignores_durable_log_of_former_shard(
     """
     node = DurableTestNode()
     node.shard.driver.force_takeover(0)
-    notes, position = node.shard.serialized_records(), node.shard.applied_position()
+    notes = node.shard.serialized_records()
+    position = node.shard.applied_position()
     saved_count = len(node.bus.saved)
     assert node.call("CLUSTER", "REPLICATE", OTHER_ID) == "OK"
     if is_founder:

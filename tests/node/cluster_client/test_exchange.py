@@ -15,7 +15,9 @@ from clustrio.node.cluster_client.cluster_request import (
 from clustrio.node.cluster_client.topology import Topology, parse_cluster_slots
 from clustrio.slots.address import Address
 
-A, B, C = Address("a", 1), Address("b", 2), Address("c", 3)
+A = Address("a", 1)
+B = Address("b", 2)
+C = Address("c", 3)
 GET = ["GET", "k"]
 SLOT = 7629
 
@@ -176,11 +178,9 @@ def test_client_sends_single_asking_before_redirected_transaction() -> None:
 
 def test_client_retries_redirected_pipeline_requests_in_order() -> None:
     topology = Topology([A])
-    first, second, other = (
-        make_get_exchange(topology),
-        make_get_exchange(topology),
-        ClusterRequest(topology, 1, GET),
-    )
+    first = make_get_exchange(topology)
+    second = make_get_exchange(topology)
+    other = ClusterRequest(topology, 1, GET)
     assert group_by_address([first, second, other]) == {A: [first, second, other]}
     moved = reply_error(f"MOVED {SLOT} b:2")
     distribute_replies([first, second, other], [moved, moved, b"value"])
@@ -189,11 +189,9 @@ def test_client_retries_redirected_pipeline_requests_in_order() -> None:
 
 def test_client_does_not_retry_request_after_later_one_on_same_slot_succeeded() -> None:
     topology = Topology([A])
-    first, second, other = (
-        make_get_exchange(topology),
-        make_get_exchange(topology),
-        ClusterRequest(topology, 1, GET),
-    )
+    first = make_get_exchange(topology)
+    second = make_get_exchange(topology)
+    other = ClusterRequest(topology, 1, GET)
     try_again = reply_error("TRYAGAIN Multiple keys request during rehashing of slot")
     distribute_replies([first, other, second], [try_again, try_again, b"value"])
     assert next_step(first) == Done([try_again])

@@ -6,23 +6,23 @@ import pytest
 from clustrio.node.cluster_client.raw import RawReader, encode_error, split_raw_elements
 
 REPLIES = [
-    *(
-        b"+OK\r\n",
+    b"+OK\r\n",
         b":-1\r\n",
         b"$-1\r\n",
         b"$0\r\n\r\n",
         b"$4\r\na\r\nb\r\n",
         b"_\r\n",
         b",1.5\r\n",
-    ),
-    *(b"*-1\r\n", b"*0\r\n", b"*2\r\n*1\r\n:1\r\n$1\r\na\r\n", b"%1\r\n+a\r\n~1\r\n#t\r\n"),
-    *(b"=7\r\ntxt:abc\r\n", b"(123\r\n", b"|1\r\n+ttl\r\n:3\r\n$1\r\na\r\n", b"*1\r\n-ERR in\r\n"),
-]
+    b"*-1\r\n", b"*0\r\n", b"*2\r\n*1\r\n:1\r\n$1\r\na\r\n", b"%1\r\n+a\r\n~1\r\n#t\r\n",
+    b"=7\r\ntxt:abc\r\n", b"(123\r\n", b"|1\r\n+ttl\r\n:3\r\n$1\r\na\r\n", b"*1\r\n-ERR in\r\n",
+]  # fmt: skip
 
 
 @pytest.mark.parametrize("size", [1, 7, 1000])
 def test_raw_reader_splits_replies_with_any_chunk_size(size: int) -> None:
-    reader, found, data = RawReader(), [], b"".join(REPLIES)
+    reader = RawReader()
+    found = []
+    data = b"".join(REPLIES)
     for start in range(0, len(data), size):
         reader.feed(data[start : start + size])
         while (reply := reader.gets()) is not ...:
@@ -49,5 +49,7 @@ def test_raw_reader_raises_protocol_error_on_invalid_resp(data: bytes) -> None:
 
 def test_splitting_raw_array_keeps_elements_resp_encoded() -> None:
     assert split_raw_elements(b"*3\r\n$1\r\na\r\n*1\r\n:1\r\n-ERR x\r\n") == [
-        *(b"$1\r\na\r\n", b"*1\r\n:1\r\n", b"-ERR x\r\n")
+        b"$1\r\na\r\n",
+        b"*1\r\n:1\r\n",
+        b"-ERR x\r\n",
     ]

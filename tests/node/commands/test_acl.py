@@ -298,8 +298,10 @@ def test_clients_get_noauth_until_aclfile_is_loaded() -> None:
 
 
 def test_acl_save_and_load_use_aclfile_and_report_errors(node: MemoryNode) -> None:
-    file = node.machine.accounts.acl_file = MemoryAclFile()
-    staying, leaving = login(node, "+@all ~*"), node.connect()
+    file = MemoryAclFile()
+    node.machine.accounts.acl_file = file
+    staying = login(node, "+@all ~*")
+    leaving = node.connect()
     node.call("ACL", "SETUSER", "bob", "on", "nopass", "+@all")
     leaving.call("AUTH", "bob", "x")
     assert node.call("ACL", "SAVE") == "OK"

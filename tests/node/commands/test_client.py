@@ -29,7 +29,8 @@ def test_client_info_lists_flags_in_fixed_order(node: MemoryNode) -> None:
 
 def test_replica_redirects_only_clients_with_capa_redirect(node: MemoryNode) -> None:
     node.call("REPLICAOF", "10.0.0.1", 7000)
-    client, other = node.connect(), node.connect()
+    client = node.connect()
+    other = node.connect()
     assert client.call("CLIENT", "CAPA", "unknown", "redirect") == "OK"
     listed = node.call("CLIENT", "LIST", "CAPA", "r")
     assert listed.startswith(b"id=%d " % client.session.id)
@@ -103,7 +104,8 @@ def test_reset_turns_replies_on_but_can_be_skipped(mode: str, replies: list[Deco
 
 
 def test_client_kill_combines_filters_and_skips_caller_by_default(node: MemoryNode) -> None:
-    subscriber, other = node.connect(), node.connect()
+    subscriber = node.connect()
+    other = node.connect()
     subscriber.call("SUBSCRIBE", "a")
     assert node.call("CLIENT", "KILL", "TYPE", "pubsub", "ID", other.session.id) == 0
     assert node.call("CLIENT", "KILL", "TYPE", "pubsub") == 1
@@ -217,7 +219,8 @@ def test_client_subcommands_reject_invalid_arguments(words: str, text: str) -> N
 )
 def test_client_list_shows_clients_matching_all_filters(filters: str, listed: str) -> None:
     node = MemoryNode()
-    worker, subscriber = node.connect(), node.connect()
+    worker = node.connect()
+    subscriber = node.connect()
     worker.call("CLIENT", "SETNAME", "worker")
     worker.call("CLIENT", "SETINFO", "LIB-NAME", "redis-py")
     worker.call("CLIENT", "SETINFO", "LIB-VER", "8.0")

@@ -20,7 +20,9 @@ def node() -> MemoryNode:
 
 def clusterscan_all(node: MemoryNode, *options: str | int) -> tuple[list[bytes], int]:
     """Run a full CLUSTERSCAN, and return the keys in reply order and the number of calls."""
-    cursor, found, calls = b"0", [], 0
+    cursor = b"0"
+    found = []
+    calls = 0
     while calls == 0 or cursor != b"0":
         cursor, keys = node.call("CLUSTERSCAN", cursor, *options)
         found += keys

@@ -95,10 +95,8 @@ def test_memory_usage_reports_the_compressed_size() -> None:
     compress(node)
     for kind in ("string", "hash", "json"):
         key = f"{kind}:0"
-        reported, before = (
-            node.call("MEMORY", "USAGE", key),
-            compression_stats(node)["used_memory_dataset"],
-        )
+        reported = node.call("MEMORY", "USAGE", key)
+        before = compression_stats(node)["used_memory_dataset"]
         node.call("DEL", key)
         real = before - compression_stats(node)["used_memory_dataset"]
         assert real < len(sample_json(0)) / 4, kind

@@ -102,7 +102,8 @@ def test_config_rewrite_fails_without_config_file() -> None:
 
 def test_config_rewrite_keeps_comments_and_updates_values() -> None:
     node = MemoryNode()
-    node.process.config_file = file = MemoryConfigFile("# mine\nhz 10\n")
+    file = MemoryConfigFile("# mine\nhz 10\n")
+    node.process.config_file = file
     node.call("CONFIG", "SET", "hz", "77", "maxmemory", "100mb")
     assert node.call("CONFIG", "REWRITE") == "OK"
     lines = file.text.split("\n")

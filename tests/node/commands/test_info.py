@@ -13,18 +13,16 @@ from ...support.clustered_node import node_serving_slots
 from ...support.memory_node import MemoryNode, info
 
 SECTION_TITLES = (
-    *("Server", "TLS", "Clients", "Memory", "Persistence", "Threads", "Stats"),
-    *("Replication", "CPU", "Chores", "Modules"),
-    *(
-        "Commandstats",
+    "Server", "TLS", "Clients", "Memory", "Persistence", "Threads", "Stats",
+    "Replication", "CPU", "Chores", "Modules",
+    "Commandstats",
         "Errorstats",
         "Latencystats",
         "Cluster",
         "Cluster Info",
         "Keyspace",
         "Keysizes",
-    ),
-)
+)  # fmt: skip
 
 
 def info_section_titles(node: MemoryNode, *sections: str) -> list[str]:
@@ -272,7 +270,8 @@ class FakeCpuTimes:
 
 
 def test_info_stats_reports_eventloop_cycles_and_duration() -> None:
-    node, cpu = MemoryNode(), FakeCpuTimes()
+    node = MemoryNode()
+    cpu = FakeCpuTimes()
     node.process.cpu_times = cpu.cpu_times
     assert info(node, "stats")["eventloop_duration_sum"] == "3000000"
     assert node.call("CONFIG", "RESETSTAT") == "OK"
@@ -291,11 +290,10 @@ def test_info_stats_reports_eventloop_cycles_and_duration() -> None:
 
 
 def test_info_reads_pid_rss_and_cpu_times_from_process(node: MemoryNode) -> None:
-    node.process.process_id, node.process.total_memory_bytes = 42, 2048
-    node.process.resident_bytes, node.process.cpu_times = (
-        lambda: 5_000_000,
-        FakeCpuTimes().cpu_times,
-    )
+    node.process.process_id = 42
+    node.process.total_memory_bytes = 2048
+    node.process.resident_bytes = lambda: 5_000_000
+    node.process.cpu_times = FakeCpuTimes().cpu_times
     found = info(node)
     assert found["process_id"] == "42"
     assert found["used_memory_rss"] == "5000000"

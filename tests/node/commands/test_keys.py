@@ -28,7 +28,8 @@ def assert_replies(node: MemoryNode, lines: list[RequestAndReply]) -> None:
 
 def test_key_commands_count_hits_and_misses_like_redis(node: MemoryNode) -> None:
     db = node.session.db
-    db.hits = db.misses = 0
+    db.hits = 0
+    db.misses = 0
     for args in (("EXISTS", "a", "x"), ("TYPE", "a"), ("TTL", "x"), ("TOUCH", "a"), ("PTTL", "a")):
         node.call(*args)
     node.call("OBJECT", "ENCODING", "a")
@@ -91,7 +92,8 @@ def test_memory_is_accounted_for_moved_and_copied_keys() -> None:
     random = Random(3)
     names = ("a", "b", "c", "d")
     for _ in range(400):
-        name, other = random.choice(names), random.choice(names)
+        name = random.choice(names)
+        other = random.choice(names)
         node.call("SET", name, "v" * random.randrange(200))
         node.call(*random.choice((("RENAME", name, other), ("COPY", name, other, "REPLACE"))))
         node.call("COPY", name, other, "DB", 1)

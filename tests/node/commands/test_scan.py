@@ -17,7 +17,8 @@ INVALID_CURSOR_ERROR = Failure("ERR invalid cursor")
 
 def scan_all(node: MemoryNode, *options: CommandArg) -> tuple[list[bytes], int]:
     """Run a full SCAN, and return all the keys and the number of calls."""
-    cursor, found = b"0", []
+    cursor = b"0"
+    found = []
     for calls in range(1, 100_000):
         cursor, page = node.call("SCAN", cursor, *options)
         found += page
@@ -141,8 +142,19 @@ def test_scan_accepts_cursors_that_strtoull_can_parse(node: MemoryNode, cursor: 
 @pytest.mark.parametrize(
     "cursor",
     [
-        *("", "-1", "x", "0 ", "-", "+", "0x", "1.0", "--1", "1_0", "9" * 5000),
-        *("18446744073709551616", "-18446744073709551616"),
+        "",
+        "-1",
+        "x",
+        "0 ",
+        "-",
+        "+",
+        "0x",
+        "1.0",
+        "--1",
+        "1_0",
+        "9" * 5000,
+        "18446744073709551616",
+        "-18446744073709551616",
     ],
 )
 def test_scan_rejects_malformed_and_out_of_range_cursors(node: MemoryNode, cursor: str) -> None:
@@ -185,7 +197,8 @@ def test_scan_splits_large_slot_across_multiple_calls(node: MemoryNode, count: i
     keys |= {b"key:%d" % number for number in range(100)}
     for key in keys:
         node.session.db.set(key, b"v")
-    cursor, found = b"0", []
+    cursor = b"0"
+    found = []
     while True:
         cursor, page = node.call("SCAN", cursor, "COUNT", count)
         assert len(page) <= max(count, 1) + SINGLE_STEP_SLOT_KEYS_MAX

@@ -148,7 +148,8 @@ _DEBUG_PROTOCOL_TYPES = (
 
 def encode_raw_reply(reply: Reply) -> bytes:
     """Encode a parsed reply back into its RESP bytes."""
-    kind, value = reply.type_byte, reply.value
+    kind = reply.type_byte
+    value = reply.value
     if isinstance(value, tuple):
         count = len(value) // 2 if kind in b"%|" else len(value)
         head = kind + b"%d\r\n" % count
@@ -181,7 +182,8 @@ def test_server_command_replies_match_real_redis_byte_for_byte(redis: RawClient)
     differing = {}
     for line in DETERMINISTIC_REQUESTS:
         args = split_request(line)
-        expected, actual = encode_raw_reply(redis.call(*args)), node.send_undecoded(args)
+        expected = encode_raw_reply(redis.call(*args))
+        actual = node.send_undecoded(args)
         if expected != actual:
             differing[line] = (expected, actual)
     assert not differing

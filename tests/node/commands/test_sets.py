@@ -112,7 +112,9 @@ def test_sscan_returns_every_member_present_throughout_iteration() -> None:
     node = MemoryNode()
     node.call("SADD", "k", *(f"m{number}" for number in range(1000)))
     assert node.call("OBJECT", "ENCODING", "k") == b"hashtable"
-    cursor, found, pages = b"0", list[bytes](), 0
+    cursor = b"0"
+    found = list[bytes]()
+    pages = 0
     while pages == 0 or cursor != b"0":
         cursor, page = node.call("SSCAN", "k", cursor, "COUNT", 50, "MATCH", "m*5")
         node.call("SADD", "k", f"new{pages}")

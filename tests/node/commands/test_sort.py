@@ -140,6 +140,9 @@ def test_sort_patterns_in_cluster_mode_must_map_to_slot_of_sorted_key() -> None:
         assert by == Failure(f"ERR BY option of SORT {where}")
         assert get == Failure(f"ERR GET option of SORT {where}")
     assert node.call("SORT", "{t}list", "BY", "{t}w_*", "ALPHA", "GET", "#", "GET", "{t}w_*") == [
-        *(b"1", b"a", b"2", b"b"),
+        b"1",
+        b"a",
+        b"2",
+        b"b",
     ]
     assert node.call("SORT", "{t}list", "BY", "nosort") == [b"2", b"1"]

@@ -32,8 +32,20 @@ def propagated_xclaim(
 ) -> list[bytes]:
     """Return the XCLAIM command that is propagated for one pending entry."""
     return [
-        *(b"XCLAIM", b"s", b"g", owner, b"0", entry_id, b"TIME", when),
-        *(b"RETRYCOUNT", count, b"FORCE", b"JUSTID", b"LASTID", last_id),
+        b"XCLAIM",
+        b"s",
+        b"g",
+        owner,
+        b"0",
+        entry_id,
+        b"TIME",
+        when,
+        b"RETRYCOUNT",
+        count,
+        b"FORCE",
+        b"JUSTID",
+        b"LASTID",
+        last_id,
     ]
 
 
@@ -54,8 +66,11 @@ def test_xgroup_subcommands_manage_group_and_emit_keyspace_events(node: MemoryNo
     assert node.call("XGROUP", "DESTROY", "s", "g") == 0
     events = [name.decode() for _, name, _ in node.take_events()]
     assert events == [
-        *("xgroup-create", "xgroup-createconsumer", "xgroup-setid"),
-        *("xgroup-delconsumer", "xgroup-destroy"),
+        "xgroup-create",
+        "xgroup-createconsumer",
+        "xgroup-setid",
+        "xgroup-delconsumer",
+        "xgroup-destroy",
     ]
 
 

@@ -54,8 +54,20 @@ def test_xreadgroup_delivers_each_new_entry_to_one_consumer(node: MemoryNode) ->
     ]
     claims = [
         [
-            *(b"XCLAIM", b"s", b"g", b"a", b"0", b"%d-0" % number, b"TIME", NOW_MS_ARG),
-            *(b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID", b"LASTID", b"2-0"),
+            b"XCLAIM",
+            b"s",
+            b"g",
+            b"a",
+            b"0",
+            b"%d-0" % number,
+            b"TIME",
+            NOW_MS_ARG,
+            b"RETRYCOUNT",
+            b"1",
+            b"FORCE",
+            b"JUSTID",
+            b"LASTID",
+            b"2-0",
         ]
         for number in (1, 2)
     ]
@@ -149,9 +161,9 @@ def test_blocked_xreadgroup_consumers_are_served_in_fifo_order(node: MemoryNode)
         [],
     ]
     claim = [
-        *(b"XCLAIM", b"s", b"g", b"c0", b"0", b"1-0", b"TIME", NOW_MS_ARG),
-        *(b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID", b"LASTID", b"1-0"),
-    ]
+        b"XCLAIM", b"s", b"g", b"c0", b"0", b"1-0", b"TIME", NOW_MS_ARG,
+        b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID", b"LASTID", b"1-0",
+    ]  # fmt: skip
     assert node.take_propagated() == [
         [b"XADD", b"s", b"1-0", b"f", b"1"],
         claim,

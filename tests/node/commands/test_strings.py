@@ -136,7 +136,8 @@ def test_pipelined_gets_return_correct_replies_and_update_stats(node: MemoryNode
     node.call("APPEND", "edited", "b")
     db.set(b"other", ListValue([b"not a string"]))
     keys = ["short", "none", "long", "edited", "other", "short", "none"]
-    hits, misses = db.hits, db.misses
+    hits = db.hits
+    misses = db.misses
     replies = node.send(*[("GET", key) for key in keys])
     assert replies == [b"v", None, b"v" * 2000, b"ab", WRONG_TYPE, b"v", None]
     assert (db.hits - hits, db.misses - misses) == (5, 2)

@@ -76,7 +76,8 @@ def test_key_read_after_write_in_transaction_or_script_stays_tracked(
 
 
 def test_tracking_invalidates_on_expiry_flush_and_eviction(node: MemoryNode) -> None:
-    client, bcast_client = tracking_client(node), tracking_client(node, "BCAST")
+    client = tracking_client(node)
+    bcast_client = tracking_client(node, "BCAST")
     node.call("SET", "a", "1", "PX", "10")
     bcast_client.take_pushed()
     client.call("GET", "a")
@@ -178,7 +179,8 @@ def test_exceeding_tracking_table_max_keys_invalidates_oldest_key() -> None:
 
 
 def test_noloop_attributes_unblocked_blmove_to_blocked_client_not_pusher(node: MemoryNode) -> None:
-    mover, pusher = tracking_client(node), tracking_client(node, "NOLOOP")
+    mover = tracking_client(node)
+    pusher = tracking_client(node, "NOLOOP")
     for one in (mover, pusher):
         one.call("LLEN", "b")
     assert mover.send(("BLMOVE", "a", "b", "LEFT", "LEFT", 0)) == []
@@ -214,7 +216,8 @@ def is_observed(node: MemoryNode) -> bool:
 
 def test_effect_recording_stops_when_last_tracking_client_leaves() -> None:
     node = node_without_effect_recording()
-    one, two = tracking_client(node), tracking_client(node)
+    one = tracking_client(node)
+    two = tracking_client(node)
     assert is_observed(node)
     one.call("CLIENT", "TRACKING", "OFF")
     assert two.call("RESET") == "RESET"
@@ -256,7 +259,9 @@ def test_client_tracking_rejects_invalid_or_conflicting_options(options: str, te
 
 
 def test_maxmemory_clients_evicts_largest_evictable_client_first(node: MemoryNode) -> None:
-    large, small, no_evict_client = node.connect(), node.connect(), node.connect()
+    large = node.connect()
+    small = node.connect()
+    no_evict_client = node.connect()
     large.session.buffered_output_bytes = 3_000_000
     small.session.buffered_output_bytes = 1_000_000
     no_evict_client.call("CLIENT", "NO-EVICT", "ON")
@@ -271,7 +276,8 @@ def test_maxmemory_clients_evicts_largest_evictable_client_first(node: MemoryNod
 
 
 def test_maxmemory_clients_accepts_percentage_of_maxmemory(node: MemoryNode) -> None:
-    large, small = node.connect(), node.connect()
+    large = node.connect()
+    small = node.connect()
     large.session.buffered_output_bytes = 3_000_000
     small.session.buffered_output_bytes = 1_000_000
     node.call("CONFIG", "SET", "maxmemory-clients", "5%")

@@ -45,7 +45,8 @@ def has_no_open_transaction(client: MemoryClient) -> bool:
 
 def test_exec_over_maxmemory_aborts_writes_but_runs_read_only_transaction() -> None:
     node = MemoryNode()
-    writer, reader = client_in_multi(node, ("SET", "k", "v")), client_in_multi(node, ("GET", "k"))
+    writer = client_in_multi(node, ("SET", "k", "v"))
+    reader = client_in_multi(node, ("GET", "k"))
     node.call("SET", "much", "x" * 100)
     node.call("CONFIG", "SET", "maxmemory", 1)
     assert writer.call("EXEC") == Failure(_EXECABORT_PREFIX + _OOM_ERROR)
@@ -101,10 +102,8 @@ def test_exec_on_stale_replica_aborts_unless_commands_allow_stale_data(
     words: tuple[str, ...],
 ) -> None:
     node = MemoryNode(replica_serve_stale_data="no")
-    client, idle = (
-        client_in_multi(node, words),
-        client_in_multi(node, ("ECHO", "x"), ("CONFIG", "GET", "port")),
-    )
+    client = client_in_multi(node, words)
+    idle = client_in_multi(node, ("ECHO", "x"), ("CONFIG", "GET", "port"))
     node.call("REPLICAOF", "127.0.0.1", 1)
     assert client.call("EXEC") == Failure(
         _EXECABORT_PREFIX
@@ -292,7 +291,8 @@ def test_exec_fails_if_slot_of_missing_watched_key_moved_away(
 ) -> None:
     # The key could be written on the other node before the slot moves back.
     pair = MigrationPair()
-    missing, elsewhere = watching_client(pair.a, TAGS[0]), watching_client(pair.a, TAGS[1])
+    missing = watching_client(pair.a, TAGS[0])
+    elsewhere = watching_client(pair.a, TAGS[1])
     move(pair)
     assert exec_ping_transaction(missing) is None
     assert exec_ping_transaction(elsewhere) == ["PONG"]

@@ -44,7 +44,10 @@ def test_zrank_zrange_zrandmember_and_zscan_work_on_large_zset(node: MemoryNode)
         node.call("ZADD", "z", number / 4, f"m{number}")
     assert node.call("ZRANK", "z", "m2500") == 2500
     assert node.call("ZRANGE", "z", 2998, -1, "WITHSCORES") == [
-        *(b"m2998", b"749.5", b"m2999", b"749.75")
+        b"m2998",
+        b"749.5",
+        b"m2999",
+        b"749.75",
     ]
     assert len(set(node.call("ZRANDMEMBER", "z", 500))) == 500
     assert len(node.call("ZRANDMEMBER", "z", -500, "WITHSCORES")) == 1000

@@ -117,7 +117,8 @@ def non_default_value(directive: AnyDirective) -> str | None:
     ids=lambda each: each.name,
 )
 def test_changing_an_unsupported_directive_is_reported(directive: AnyDirective) -> None:
-    text, config = non_default_value(directive), Config()
+    text = non_default_value(directive)
+    config = Config()
     if text is None:
         assert directive.name == "tls-auth-clients-user", "only this one rejects other values"
         return

@@ -275,9 +275,13 @@ def test_config_file_tolerates_valkey_module_and_obsolete_directives() -> None:
 @pytest.mark.parametrize(
     "line",
     [
-        *("cluster-replica-priority 1", "cluster-replica-no-failover if-empty"),
-        *("forkless-infrastructure-enabled yes", "bgsave-default-method forkless"),
-        *("repl-compression lz4", "repl-throttling-enabled yes", "rdbcompression lz4"),
+        "cluster-replica-priority 1",
+        "cluster-replica-no-failover if-empty",
+        "forkless-infrastructure-enabled yes",
+        "bgsave-default-method forkless",
+        "repl-compression lz4",
+        "repl-throttling-enabled yes",
+        "rdbcompression lz4",
     ],
 )
 def test_config_file_tolerates_valkey_9_2_with_a_warning(line: str) -> None:

@@ -28,7 +28,8 @@ def node(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Mem
         {"enable_debug_command": "yes"}, monkeypatch, is_pure_core=is_plain
     )
     node.set_effect_recording(request.param == "gate")
-    node.clock.is_system_clock, node.clock.exact_us = True, lambda: time.time_ns() // 1000
+    node.clock.exact_us = lambda: time.time_ns() // 1000
+    node.clock.is_system_clock = True
     node.process.sleep = time.sleep
     return node
 
@@ -84,7 +85,8 @@ def test_clock_is_frozen_during_transaction(node: MemoryNode) -> None:
 
 
 def test_clock_stays_frozen_in_busy_script_while_other_clients_are_served(node: MemoryNode) -> None:
-    other, refusals = node.connect(), []
+    other = node.connect()
+    refusals = []
 
     def serve_others(_: object) -> None:
         refusals.append(other.call("GET", "k"))

@@ -62,7 +62,8 @@ def fill_with_samples(store: Any, count: int, tag: bytes = b"") -> dict[bytes, b
 
 def run_compression_round(store: Any, retries: bool = False) -> int:
     """Compress a whole store, and return the number of steps."""
-    position, steps = 0, 1
+    position = 0
+    steps = 1
     while position := store.compress_some(position, 2000, retries):
         steps += 1
     return steps
@@ -75,7 +76,8 @@ def run_compression_round(store: Any, retries: bool = False) -> int:
 def test_compressed_string_saves_memory_and_reads_back_unchanged(
     core_module: Any, size: int
 ) -> None:
-    store, value = new_store(core_module), sample_text(1, 20_000)[:size]
+    store = new_store(core_module)
+    value = sample_text(1, 20_000)[:size]
     store.set(b"k", value)
     store.set_expiry(b"k", 5000)
     assert store.saved_bytes(b"k") >= size // 8
@@ -166,7 +168,8 @@ def test_hot_key_stays_compressed_without_free_memory_or_with_no_touch(
 
 
 def test_compression_on_write_backs_off_after_incompressible_values(core_module: Any) -> None:
-    store, rng = new_store(core_module), Random(1)
+    store = new_store(core_module)
+    rng = Random(1)
     for number in range(1000):
         store.set(b"random %d" % number, rng.randbytes(4096))
     assert store.codec.compressions < 64 + 1000 // 16 + 1
@@ -182,7 +185,8 @@ def test_compression_on_write_backs_off_after_incompressible_values(core_module:
 
 
 def test_compression_round_compresses_values_skipped_during_backoff(core_module: Any) -> None:
-    store, rng = new_store(core_module), Random(1)
+    store = new_store(core_module)
+    rng = Random(1)
     for number in range(100):
         store.set(b"random %d" % number, rng.randbytes(50_000))
     values = fill_with_samples(store, 100)
@@ -239,7 +243,8 @@ def test_sample_values_returns_compression_candidates_uncompressed(core_module: 
 
 @needs_compiled
 def test_compression_dictionary_count_is_limited_and_ids_are_reused() -> None:
-    store, count = new_store(core), 0
+    store = new_store(core)
+    count = 0
     while store.codec.set_dictionary(sample_dictionary()):
         store.set(b"%d" % count, sample_text(count))
         count += 1
@@ -267,7 +272,8 @@ _SETUP_REQUESTS_BY_TYPE: dict[str, list[list[Any]]] = {
 
 def compressing_node() -> tuple[MemoryNode, Any]:
     """Return a node that compresses new values and doesn't thaw them, and its first database."""
-    node, codec = node_without_effect_recording(), core.Codec(perf_counter_ns)
+    node = node_without_effect_recording()
+    codec = core.Codec(perf_counter_ns)
     assert codec.set_dictionary(sample_dictionary())
     node.machine.keyspace.use_codec(codec)
     return node, node.machine.keyspace.database(0)
@@ -282,7 +288,8 @@ def store_compressed(node: MemoryNode, database: Any, kind: str) -> None:
 
 @pytest.mark.parametrize("kind", _SETUP_REQUESTS_BY_TYPE)
 def test_compression_is_transparent_to_clients(kind: str) -> None:
-    (node, database), other = compressing_node(), node_without_effect_recording()
+    (node, database) = compressing_node()
+    other = node_without_effect_recording()
     other.send(*_SETUP_REQUESTS_BY_TYPE[kind])
     store_compressed(node, database, kind)
     assert node.call("MEMORY", "USAGE", "k") == pytest.approx(database.used_bytes, abs=80)
@@ -371,7 +378,8 @@ def test_nodes_share_no_buffers_while_zstd_releases_the_gil(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(dictionaries, "zstd_library_path", lambda: "")
-    (node, database), other = compressing_node(), node_without_effect_recording()
+    (node, database) = compressing_node()
+    other = node_without_effect_recording()
     force_compression(database.codec)
 
     def let_the_other_node_run(dictionary: object, value: bytes) -> None:

@@ -95,8 +95,11 @@ def test_subscribe_and_unsubscribe_run_without_python(node: MemoryNode, protocol
         replies = _run(node, "SUBSCRIBE a b|UNSUBSCRIBE b|UNSUBSCRIBE a|GET a", calls)
     assert calls == []
     assert decode_replies(replies) == [
-        *([b"subscribe", b"a", 1], [b"subscribe", b"b", 2]),
-        *([b"unsubscribe", b"b", 1], [b"unsubscribe", b"a", 0], None),
+        [b"subscribe", b"a", 1],
+        [b"subscribe", b"b", 2],
+        [b"unsubscribe", b"b", 1],
+        [b"unsubscribe", b"a", 0],
+        None,
     ]
 
 
@@ -144,7 +147,8 @@ def test_script_that_needs_python_is_propagated_atomically_after_earlier_writes(
 def test_earlier_writes_are_propagated_before_slow_script_serves_other_clients() -> None:
     """Serving other clients also sends the replies to the earlier writes."""
     node = node_without_effect_recording(busy_reply_threshold=1)
-    aof, seen = AofBuffer(node.clock), list[str]()
+    aof = AofBuffer(node.clock)
+    seen = list[str]()
     node.machine.keyspace.effects.add_consumer(aof)
     node.process.serve_other_clients = lambda session: seen.append(_aof_commands(aof))
 
@@ -175,7 +179,8 @@ def test_core_parses_timeouts_like_python(node: MemoryNode, seed: int) -> None:
 def test_deadlines_of_ended_waits_do_not_accumulate_behind_an_earlier_one(
     node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    clients, worker = node.machine.clients, node.connect()
+    clients = node.machine.clients
+    worker = node.connect()
     monkeypatch.setattr("clustrio.node.dispatch.clients._WAITS_PER_HEAP_REBUILD_MIN", 4)
     clients._wait_deadline_count_max = 4
     first = node.connect()

@@ -53,7 +53,8 @@ def test_inserts_after_bulk_delete_rarely_resize_slot_table(seed: int) -> None:
 
 
 def test_large_slot_memory_grows_in_small_increments(seed: int) -> None:
-    store, largest_step = _store_with_keys([], seed), 0
+    store = _store_with_keys([], seed)
+    largest_step = 0
     for key in _same_slot_keys(0, 10 * _KEY_COUNT):
         before = store.used_bytes
         store.set(key, b"")
@@ -63,7 +64,9 @@ def test_large_slot_memory_grows_in_small_increments(seed: int) -> None:
 
 def test_slots_of_equal_size_do_not_resize_their_tables_together(seed: int) -> None:
     """Sequential keys fill all slots evenly, so one pipeline could pay for hundreds of resizes."""
-    store, slot_count, resizes = _store_with_keys([], seed), 32, Counter[int]()
+    store = _store_with_keys([], seed)
+    slot_count = 32
+    resizes = Counter[int]()
     for number in range(6000):
         for tag in range(slot_count):
             before = store.used_bytes
@@ -84,7 +87,9 @@ def test_full_slot_rejects_only_new_keys() -> None:
 
 
 def test_keys_survive_splitting_and_merging_of_slot_tables(seed: int) -> None:
-    rng, store, expected = Random(seed), _store_with_keys([], seed), set[bytes]()
+    rng = Random(seed)
+    store = _store_with_keys([], seed)
+    expected = set[bytes]()
     for number in range(12):
         added = _same_slot_keys(
             number * _KEY_COUNT, number * _KEY_COUNT + rng.choice((50, 1000, _KEY_COUNT // 2))
@@ -112,15 +117,14 @@ def test_inserting_keys_in_hash_order_does_not_bloat_slot_table(seed: int) -> No
 
 
 def test_scan_returns_each_key_once_while_slot_tables_split_and_merge() -> None:
-    node, permanent_keys, others = (
-        MemoryNode(),
-        _same_slot_keys(0, 50),
-        _same_slot_keys(50, _KEY_COUNT),
-    )
+    node = MemoryNode()
+    permanent_keys = _same_slot_keys(0, 50)
+    others = _same_slot_keys(50, _KEY_COUNT)
     store = node.session.db
     for key in permanent_keys:
         store.set(key, key)
-    cursor, seen = b"0", list[bytes]()
+    cursor = b"0"
+    seen = list[bytes]()
     while not seen or cursor != b"0":
         if store.key_count() == len(permanent_keys):
             for key in others:
@@ -138,7 +142,8 @@ def test_snapshot_of_growing_slot_saves_each_original_key_once(seed: int) -> Non
     store = _store_with_keys(_same_slot_keys(0, 4000), seed)
     store.begin_saving()
     saved: list[bytes] = []
-    position, added = 0, _KEY_COUNT
+    position = 0
+    added = _KEY_COUNT
     while True:
         _, _, items, position = store.read_snapshot_batch(_SLOT, position, None, 100_000, True)
         saved += [key for key, _, _ in items]
@@ -151,10 +156,8 @@ def test_snapshot_of_growing_slot_saves_each_original_key_once(seed: int) -> Non
 
 
 def test_active_expiry_finds_keys_in_all_parts_of_split_slot(seed: int) -> None:
-    store, volatile = (
-        _store_with_keys(_same_slot_keys(0, _KEY_COUNT), seed),
-        _same_slot_keys(0, 500),
-    )
+    store = _store_with_keys(_same_slot_keys(0, _KEY_COUNT), seed)
+    volatile = _same_slot_keys(0, 500)
     for key in volatile:
         store.set_expiry(key, 2000)
     store.clock.now_ms = 3000
@@ -167,10 +170,8 @@ def test_active_expiry_finds_keys_in_all_parts_of_split_slot(seed: int) -> None:
 
 
 def test_split_slot_can_move_to_another_store_and_be_freed_incrementally(seed: int) -> None:
-    source, target = (
-        _store_with_keys(_same_slot_keys(0, _KEY_COUNT), seed),
-        _store_with_keys([], seed + 1),
-    )
+    source = _store_with_keys(_same_slot_keys(0, _KEY_COUNT), seed)
+    target = _store_with_keys([], seed + 1)
     used_bytes = source.used_bytes
     target.adopt_slot(_SLOT, source)
     assert (source.used_bytes, target.used_bytes) == (0, used_bytes)
@@ -199,13 +200,15 @@ def test_eviction_finds_keys_in_all_parts_of_split_slot(policy: str) -> None:
 
 
 def test_snapshot_is_point_in_time_while_slot_tables_split_and_merge(seed: int) -> None:
-    rng, store = Random(seed), _store_with_keys(_same_slot_keys(0, _KEY_COUNT // 2), seed)
+    rng = Random(seed)
+    store = _store_with_keys(_same_slot_keys(0, _KEY_COUNT // 2), seed)
     saved: list[tuple[bytes, bytes]] = []
     store.saver = SimpleNamespace(
         long_string_encoder=None, on_key_about_to_change=lambda item, _: saved.append(item[:2])
     )
     store.begin_saving()
-    position, added = 0, _KEY_COUNT
+    position = 0
+    added = _KEY_COUNT
     while True:
         _, _, items, position = store.read_snapshot_batch(_SLOT, position, None, 10_000, True)
         for key, value, _ in items:

@@ -60,7 +60,8 @@ def _node_after_cleanup(**settings: str | int) -> MemoryNode:
 @pytest.mark.parametrize("kind", _REQUEST_TEMPLATES)
 def test_defrag_after_every_command_does_not_change_replies_or_data(seed: int, kind: str) -> None:
     rng = Random(f"{seed} {kind}")
-    defragmented, reference = node_without_effect_recording(), node_without_effect_recording()
+    defragmented = node_without_effect_recording()
+    reference = node_without_effect_recording()
     database = defragmented.machine.keyspace.database(0)
     lines = [line.split() for line in _REQUEST_TEMPLATES[kind].split("|")]
     before = page_stats().moved_bytes
@@ -78,7 +79,8 @@ def test_defrag_after_every_command_does_not_change_replies_or_data(seed: int, k
 @pytest.mark.parametrize("work", [1, 1 << 40])
 def test_a_defrag_pass_reaches_every_chunk(work: int) -> None:
     """A chunk that is never moved would keep its page allocated forever."""
-    node, rng = _node_after_cleanup(), Random(1)
+    node = _node_after_cleanup()
+    rng = Random(1)
     before = page_stats()
     for kind, text in _REQUEST_TEMPLATES.items():
         lines = [line.replace(" k", f" {kind}").split() for line in text.split("|")]

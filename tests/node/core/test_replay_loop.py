@@ -22,9 +22,9 @@ from ...support.raw import encode_command
 pytestmark = pytest.mark.skipif(not IS_COMPILED, reason="there is no compiled core")
 
 _COMMANDS = (
-    *("INCR n", "APPEND s x", "RPUSH l a", "PEXPIREAT n 1", "DEL missing", "SET t v PX 5"),
-    *("INCR s", "SELECT 1", "SELECT 0", "COPY l m REPLACE", "HINCRBY h f 2", "APPEND s #WRITES:1"),
-)
+    "INCR n", "APPEND s x", "RPUSH l a", "PEXPIREAT n 1", "DEL missing", "SET t v PX 5",
+    "INCR s", "SELECT 1", "SELECT 0", "COPY l m REPLACE", "HINCRBY h f 2", "APPEND s #WRITES:1",
+)  # fmt: skip
 
 
 def encode(*lines: str) -> bytes:
@@ -42,7 +42,8 @@ class Replica:
 
 
 def test_core_only_starts_transaction_once_it_is_complete() -> None:
-    replica, data = Replica(), encode("MULTI", "INCR n", "PEXPIREAT n 9999999999999", "EXEC")
+    replica = Replica()
+    data = encode("MULTI", "INCR n", "PEXPIREAT n 9999999999999", "EXEC")
     for size in range(len(data)):
         assert replica.replayer.apply_in_core(data[:size], 0) == 0
     assert replica.replayer.apply_in_core(data, 0) == len(data)
@@ -76,7 +77,8 @@ def random_aof(random: Random) -> bytes:
     """Return an AOF with mostly one kind of progress line."""
     forms = [b"", b"#WRITES:%d", *(b"#OFFSET:%b:%%d:0" % (each * 40) for each in (b"1", b"2"))]
     others = [b"#CRC:%d:0", b"#TS:%d", b"#NOTE:%d", b"#HISTORY:a:%d:", b"#WRITES:%dx"]
-    usual, data = random.choice(forms), b""
+    usual = random.choice(forms)
+    data = b""
     for offset in range(900, 1100, 5):
         lines = random.choices(_COMMANDS, k=random.randrange(4))
         data += encode("MULTI", *lines, "EXEC") if random.random() < 0.3 else encode(*lines)
@@ -87,12 +89,15 @@ def random_aof(random: Random) -> bytes:
 
 @pytest.mark.slow
 def test_command_runs_do_not_change_loaded_history(seed: int) -> None:
-    random, loop = Random(seed), node_without_effect_recording().machine.request_loop
+    random = Random(seed)
+    loop = node_without_effect_recording().machine.request_loop
     hidden_lines = 0
     for _ in range(300):
-        data, results = random_aof(random)[: random.randrange(3000)], []
+        data = random_aof(random)[: random.randrange(3000)]
+        results = []
         for reader in AofReader(), AofReader(find_run=loop.find_command_run):
-            history, runs = HistoryReader(), reader.feed(data)
+            history = HistoryReader()
+            runs = reader.feed(data)
             history.on_aof_entries(reader.last_parsed_entries)
             has_more = bool(history.command_bytes_after_record)
             results.append((history.record, has_more, reader.trailing_annotation))
@@ -104,7 +109,8 @@ def test_command_runs_do_not_change_loaded_history(seed: int) -> None:
 def load(path: Path, data: bytes, is_durable: bool) -> object:
     """Load an AOF, and return the error or the data, and what is left of the file."""
     path.write_bytes(data)
-    machine, positions = node_without_effect_recording().machine, PositionReader()
+    machine = node_without_effect_recording().machine
+    positions = PositionReader()
     machine.persistence.aof_position_reader = positions if is_durable else None
     with path.open("rb") as file:
         try:
@@ -123,7 +129,8 @@ def test_core_and_python_load_torn_or_corrupt_aof_identically(
 ) -> None:
     random = Random(seed)
     for number in range(30):
-        data, results = bytearray(random_aof(random)[: random.randrange(1, 3000)]), []
+        data = bytearray(random_aof(random)[: random.randrange(1, 3000)])
+        results = []
         if number % 3 == 0:
             data[random.randrange(len(data))] = random.choice(b"\0#*9X\n")
         monkeypatch.setattr(file_loader, "_CHUNK_BYTES", random.choice((50, 700, 9999)))

@@ -98,12 +98,15 @@ def test_core_declines_sorted_set_without_valid_scores(elements: tuple[bytes, ..
 
 @pytest.mark.parametrize("compress", [False, True])
 def test_core_and_python_write_and_load_same_keys(seed: int, compress: bool) -> None:
-    random, layout = Random(seed), RdbLayout(RdbMetadata(), compress=compress)
-    database, encoded = new_keyspace().database(0), []
+    random = Random(seed)
+    layout = RdbLayout(RdbMetadata(), compress=compress)
+    database = new_keyspace().database(0)
+    encoded = []
     for number, value in enumerate([*_SAMPLES, *(random_value(random) for _ in range(80))]):
         if small := core.encode_small_collection(value, *string_encoding_params(compress)):
             assert b"%c%b" % small == encode_in_python(value, compress)
-        key, expire_at_ms = b"%d" % number, random.choice((4999, 2**42))
+        key = b"%d" % number
+        expire_at_ms = random.choice((4999, 2**42))
         database.set_without_event(key, value)
         database.pack_value_inline(key)
         database.set_expiry(key, expire_at_ms)

@@ -166,7 +166,8 @@ def test_lists_round_trip_through_listpack_nodes(seed: int) -> None:
         written = core.encode_quicklist_nodes(core.ListValue(texts), longest, 0, len(texts))
         assert written is not None
         for nodes in (written[0], listpack.pack_into_listpacks(texts, longest)):
-            reloaded, found = core.ListValue(), []
+            reloaded = core.ListValue()
+            found = []
             for is_plain, node in nodes:
                 if is_plain:
                     reloaded.extend([node])
@@ -182,5 +183,6 @@ def test_crc64_matches_between_compiled_and_pure_core(seed: int) -> None:
     random = Random(seed)
     assert core.checksum(b"123456789") == 0xE9C6D914C4B8D9CA
     for size in range(100):
-        data, before = random.randbytes(size), random.getrandbits(64)
+        data = random.randbytes(size)
+        before = random.getrandbits(64)
         assert core.checksum(data, before) == plain.checksum(data, before)

@@ -37,7 +37,8 @@ class TlsClient:
         `min_length` to wait for the rest of a long reply.
         """
         assert socket.socket.send(self.socket, ciphertext) == len(ciphertext)
-        output, deadline = b"", time.monotonic() + 60
+        output = b""
+        deadline = time.monotonic() + 60
         while self.plane.serve_until(0) or len(output) < min_length:
             assert time.monotonic() < deadline
             with suppress(BlockingIOError):

@@ -26,7 +26,8 @@ def _expected_pfadd_result(
 def test_pfadd_stores_same_bytes_in_compiled_and_pure_core(
     seed: int, limit: int, is_corrupt: bool
 ) -> None:
-    rng, node = Random(f"{seed} {limit}"), MemoryNode(hll_sparse_max_bytes=limit)
+    rng = Random(f"{seed} {limit}")
+    node = MemoryNode(hll_sparse_max_bytes=limit)
     node.set_effect_recording(False)
     effects = node.machine.keyspace.effects
     value: bytes | None = None

@@ -214,7 +214,8 @@ def test_scan_without_pattern_equals_scan_with_match_all(seed: int) -> None:
 
 
 def test_blpop_and_brpop_propagate_as_nonblocking_pops() -> None:
-    node, recorder = MemoryNode(), ReplicationRecorder()
+    node = MemoryNode()
+    recorder = ReplicationRecorder()
     node.set_effect_recording(False)
     node.call("RPUSH", "l", 1, 2, 3)
     node.machine.keyspace.effects.add_consumer(recorder)
@@ -227,7 +228,8 @@ def test_del_of_live_and_expired_key_propagates_expired_key() -> None:
     """The core deletes "there" before it finds "gone" expired. That expiry must still be
     propagated.
     """
-    node, recorder = MemoryNode(), ReplicationRecorder()
+    node = MemoryNode()
+    recorder = ReplicationRecorder()
     node.set_effect_recording(False)
     node.call("MSET", "there", 1, "gone", 2)
     node.call("PEXPIRE", "gone", 5)
@@ -253,12 +255,15 @@ def test_smembers_returns_all_members_for_every_set_encoding() -> None:
 def test_set_calls_python_handler_only_for_watched_or_tracked_keys() -> None:
     """Clients that block on, watch or track a key don't slow down writes to other keys."""
     node = node_without_effect_recording()
-    waiting, watching, tracking = node.connect(), node.connect(), node.connect()
+    waiting = node.connect()
+    watching = node.connect()
+    tracking = node.connect()
     assert waiting.send(("BLPOP", "queue", 0)) == []
     assert watching.call("WATCH", "watched") == "OK"
     assert tracking.call("CLIENT", "TRACKING", "on") == "OK"
     assert tracking.call("GET", "cached") is None
-    run, called = node.machine.gate.commands_by_original_name[b"SET"].function, []
+    run = node.machine.gate.commands_by_original_name[b"SET"].function
+    called = []
 
     def record(session: object, args: list[bytes]) -> bytes:
         called.append(args[1])

@@ -39,7 +39,8 @@ def test_lzf_output_is_identical_in_both_cores_and_round_trips(seed: int) -> Non
 def test_lzf_expand_treats_corrupt_input_identically_in_both_cores(
     seed: int, pytestconfig: pytest.Config
 ) -> None:
-    rng, accepted = Random(seed), 0
+    rng = Random(seed)
+    accepted = 0
     for _ in range(pytestconfig.option.fuzz_inputs):
         size = rng.randrange(1, 600)
         packed = bytearray(compiled.lzf_compress(_compressible_data(rng, size)))

@@ -39,7 +39,8 @@ def _crc32_collisions(count: int) -> list[bytes]:
     texts = []
     for number in range(count):
         text = b"%d-" % number
-        wanted, indexes = 0xABCDEF01, []
+        wanted = 0xABCDEF01
+        indexes = []
         for _ in range(4):
             indexes.append(by_end[wanted >> 24])
             wanted = (wanted ^ table[indexes[-1]]) << 8 & 0xFFFFFFFF
@@ -79,7 +80,9 @@ def _assert_scan_across_cores_is_complete(
     random: Random, compiled_value: Any, pure_value: Any
 ) -> None:
     """Check that a scan is complete if it switches between the cores, as after a failover."""
-    node, cursor, seen = MemoryNode(), 0, []
+    node = MemoryNode()
+    cursor = 0
+    seen = []
     node.machine.clock.now_ms = -1  # No field has expired yet.
     while True:
         cursor, found = scan_step(
@@ -98,17 +101,20 @@ def test_compiled_hash_matches_pure_hash_on_random_operations(round_number: int,
         hash_max_listpack_entries=random.choice((4, 128, 2000)),
         hash_max_listpack_value=random.choice((8, 64)),
     )
-    compiled_value, pure_value = compiled.HashValue(limits), plain.HashValue(limits)
+    compiled_value = compiled.HashValue(limits)
+    pure_value = plain.HashValue(limits)
     name_count = random.choice((5, 30, 300, 3000))
     ttl_probability = random.choice((0, 0.05, 0.3))
-    growth, now_ms = 0.5, 0
+    growth = 0.5
+    now_ms = 0
     _STORE.set(b"key", compiled_value)
     for step in range(random.choice((50, 500, 6000))):
         del compiled_value
         compiled_value = _relocated_collection()
         if step % 500 == 0:
             growth = random.random()
-        field, text = _random_string(random, name_count), _random_string(random, name_count)
+        field = _random_string(random, name_count)
+        text = _random_string(random, name_count)
         if random.random() < ttl_probability:
             if field in pure_value:
                 at_ms = now_ms + random.randrange(1000)
@@ -148,7 +154,8 @@ def test_compiled_set_matches_pure_set_on_random_operations(round_number: int, s
         set_max_listpack_value=random.choice((8, 64)),
         has_listpack_sets=random.random() < 0.8,
     )
-    compiled_value, pure_value = compiled.SetValue(limits), plain.SetValue(limits)
+    compiled_value = compiled.SetValue(limits)
+    pure_value = plain.SetValue(limits)
     name_count = random.choice((5, 30, 300, 3000))
     factor = random.choice((1, 1000, 10**7, 10**15))
     share_of_numbers = random.choice((0, 0.995, 1))

@@ -154,7 +154,9 @@ def test_list_and_zset_replies_are_identical_in_both_cores() -> None:
 def test_zset_scan_returns_all_stable_members_when_core_changes(seed: int, size: int) -> None:
     rng = Random(f"{seed} scan")
     members = {b"member %d" % number: 1.0 for number in range(size)}
-    node, cursor, seen = MemoryNode(), 0, set[bytes]()
+    node = MemoryNode()
+    cursor = 0
+    seen = set[bytes]()
     while True:
         others = {b"%d" % rng.randrange(10**6): 2.0 for _ in range(rng.choice((0, 40, 1000)))}
         kind = rng.choice((core.ZSetValue, zsets.ZSetValue))

@@ -15,7 +15,8 @@ compiled: Any = pytest.importorskip(
 def test_hash32_and_hash64_match_in_both_cores(seed: int) -> None:
     rng = random.Random(seed)
     for size in range(300):
-        data, number = rng.randbytes(size % 40), rng.getrandbits(64)
+        data = rng.randbytes(size % 40)
+        number = rng.getrandbits(64)
         assert compiled.hash64(data, number) == plain.hash64(data, number)
         assert compiled.hash32(data, number >> 32) == plain.hash32(data, number >> 32)
 
@@ -25,7 +26,8 @@ def test_bloom_bit_array_operations_match_in_both_cores(seed: int) -> None:
     for size in (1, 64, 999):
         bit_arrays = bytearray(125), bytearray(125)
         for _ in range(100):
-            item, count = rng.randbytes(rng.randrange(20)), rng.randrange(9)
+            item = rng.randbytes(rng.randrange(20))
+            count = rng.randrange(9)
             for name in ("bloom_contains", "bloom_add"):
                 ours = getattr(plain, name)(bit_arrays[0], size, count, item)
                 assert ours == getattr(compiled, name)(bit_arrays[1], size, count, item)

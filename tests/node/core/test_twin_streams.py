@@ -71,7 +71,8 @@ class StreamPair:
                 for each, group in zip(self.both, pair, strict=True)
             ]
         else:
-            when_ms, count = rng.randrange(100), rng.randrange(9)
+            when_ms = rng.randrange(100)
+            count = rng.randrange(9)
             for each, group in zip(self.both, pair, strict=True):
                 each.create_consumer(group, name, 7)
                 owner = group.consumers[name] if count else group.xnack_placeholder
@@ -81,8 +82,13 @@ class StreamPair:
 
     def check(self) -> None:
         for name in (
-            *("size", "first_id", "last_id", "max_deleted_id", "entries_added"),
-            *("last_entry_id", "listpacks"),
+            "size",
+            "first_id",
+            "last_id",
+            "max_deleted_id",
+            "entries_added",
+            "last_entry_id",
+            "listpacks",
         ):
             found, expected = (getattr(each, name) for each in self.both)
             assert (found() if callable(found) else found) == (

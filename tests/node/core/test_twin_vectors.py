@@ -67,7 +67,8 @@ def test_vector_element_types_decode_identically_in_both_cores(
 ) -> None:
     pytest.importorskip("numpy")
     cores: Any = plain, pytest.importorskip("clustrio.node.core.compiled")
-    both, random = [each.Vectors(2, metric, is_wide=False) for each in cores], Random(seed)
+    both = [each.Vectors(2, metric, is_wide=False) for each in cores]
+    random = Random(seed)
     for _ in range(2000):
         data = random.randbytes(2 * struct.calcsize(kind.replace("E", "e")))
         ours, theirs = (array("f", each.parse_vector(data, kind.encode())[:8]) for each in both)

@@ -34,9 +34,11 @@ class SchedulerSimulation:
 
     def serve_for_a_second(self, pass_ns: int) -> int:
         """Simulate one second, and return the longest time that clients had to wait."""
-        longest_ns, deadline_ns = 0, self.now_ns + SECOND_NS
+        longest_ns = 0
+        deadline_ns = self.now_ns + SECOND_NS
         while self.now_ns < deadline_ns:
-            self.now_ns = before_ns = self.now_ns + pass_ns
+            before_ns = self.now_ns + pass_ns
+            self.now_ns = before_ns
             self.chores.run_due()
             longest_ns = max(longest_ns, self.now_ns - before_ns)
         return longest_ns
@@ -80,7 +82,8 @@ def test_chore_keeps_guaranteed_time_share_among_backlogged_chores() -> None:
 
 def test_idle_time_goes_to_all_chores_without_reducing_later_share() -> None:
     simulation = SchedulerSimulation()
-    slow, fast = simulation.add("slow", 0), simulation.add("fast", HIGH_BACKLOG)
+    slow = simulation.add("slow", 0)
+    fast = simulation.add("fast", HIGH_BACKLOG)
     simulation.chores.run_until(lambda: simulation.now_ns >= SECOND_NS)
     assert slow.spent_ns + fast.spent_ns == SECOND_NS
     assert slow.spent_ns >= 0.045 * SECOND_NS
@@ -90,7 +93,8 @@ def test_idle_time_goes_to_all_chores_without_reducing_later_share() -> None:
 
 
 def test_chore_sleeps_until_woken_or_backlogged() -> None:
-    chores, left = Chores(int), [0]
+    chores = Chores(int)
+    left = [0]
     chore = chores.add("one", lambda _: False, lambda: left[0], high_backlog=1)
     chores.wake_those_with_backlog()
     assert not chores.awake_chores

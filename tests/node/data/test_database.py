@@ -11,7 +11,8 @@ def new_database(index: int = 0) -> Database:
 
 
 def test_database_clear_returns_old_keys_and_resets_only_own_ttls() -> None:
-    database, other = new_database(), new_database(1)
+    database = new_database()
+    other = new_database(1)
     for each in (database, other):
         each.set(b"volatile", b"1")
         each.expire_at(b"volatile", 2000)

@@ -27,12 +27,16 @@ def run_chore_step(node: MemoryNode, name: str) -> bool:
 @pytest.mark.parametrize("pass_keys", [25, 200])
 def test_active_expiry_keeps_expired_fraction_low_under_constant_writes(pass_keys: int) -> None:
     """Time is slowed down: a SET takes 0.1 ms, expiry a third of that, and a key lives 0.4 s."""
-    node, written = node_without_effect_recording(), 0
-    machine, database = node.machine, node.session.db
-    started_ms, set_ns = node.clock.now_ms, 100_000
+    node = node_without_effect_recording()
+    written = 0
+    machine = node.machine
+    database = node.session.db
+    started_ms = node.clock.now_ms
+    set_ns = 100_000
     machine.chores.timer = lambda: (3 * written + machine.keyspace.expired_count) * set_ns // 3
     expiry_times_ms: list[int] = []
-    next_tick_ms, worst = started_ms, 0.0
+    next_tick_ms = started_ms
+    worst = 0.0
     while written < 16_000:
         set_keys(node, range(written, written + pass_keys), "PX", 400)
         expiry_times_ms += [node.clock.now_ms + 400] * pass_keys
@@ -116,7 +120,8 @@ def test_expired_or_evicted_key_is_propagated_and_notified_once(
         NodeContext
     ].lazy_free.pending_element_count == LAZYFREE_MIN_ELEMENTS * len(databases)
     keys = [b"large", *(b"%d" % number for number in range(300))]
-    deleted, index = [], -1
+    deleted = []
+    index = -1
     for name, arg in decode_replies(b"".join(aof.drain())):
         if name == b"SELECT":
             index = int(arg)
@@ -133,7 +138,8 @@ def test_active_expiry_calls_touch_hook_only_for_tracked_keys() -> None:
     tracker = node.connect_resp3()
     tracker.send(("CLIENT", "TRACKING", "ON"), ("GET", 7))
     node.connect().send(("BLPOP", "queue", 0))
-    aof, effects = AofBuffer(node.clock), node.machine.keyspace.effects
+    aof = AofBuffer(node.clock)
+    effects = node.machine.keyspace.effects
     effects.add_consumer(aof)
     touched: list[bytes] = []
     on_touch = effects.on_key_changed
@@ -185,7 +191,8 @@ def test_commands_evict_only_what_they_need_after_maxmemory_is_lowered() -> None
     node = node_with_halved_maxmemory("allkeys-lru")
     budget = node.machine.keyspace.budget
     node.call("GET", "any")
-    used_bytes, evicted = budget.used_bytes, budget.evicted_count
+    used_bytes = budget.used_bytes
+    evicted = budget.evicted_count
     node.send(*[("GET", "any")] * 100)
     assert budget.evicted_count == evicted < 100
     writes = [("SET", f"new{number}", "v" * 1000) for number in range(100)]
@@ -212,7 +219,8 @@ def test_writes_fail_with_oom_once_eviction_runs_out_of_keys() -> None:
 
 def test_eviction_keeps_headroom_only_after_maxmemory_was_reached() -> None:
     node = node_without_effect_recording(maxmemory="32mb", maxmemory_policy="allkeys-lru")
-    budget, database = node.machine.keyspace.budget, node.session.db
+    budget = node.machine.keyspace.budget
+    database = node.session.db
     keys = (b"%d" % number for number in count())
     while budget.used_bytes < budget.limit_bytes - 40_000:
         database.set(next(keys), b"v" * 10_000)

@@ -30,8 +30,10 @@ def test_slot_stays_hidden_until_its_last_holder_reveals_it() -> None:
 
 
 def test_visible_key_counts_follow_random_changes(seed: int) -> None:
-    node, rng = MemoryNode(), Random(seed)
-    keyspace, database = node.machine.keyspace, node.session.db
+    node = MemoryNode()
+    rng = Random(seed)
+    keyspace = node.machine.keyspace
+    database = node.session.db
     for _ in range(300):
         key = f"{{{rng.choice('hv')}}}{rng.randrange(5)}"
         requests = [f"SET {key} 1", f"SETEX {key} 9 1", f"EXPIRE {key} 9", f"PERSIST {key}"]

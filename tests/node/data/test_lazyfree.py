@@ -135,7 +135,8 @@ def test_flushall_frees_search_index_incrementally() -> None:
     node.call("FT.CREATE", "index", "SCHEMA", "text", "TEXT")
     node.send_undecoded(*[("HSET", number, "text", f"word{number}") for number in range(1000)])
     node.call("FT.SEARCH", "index", "word1")
-    garbage, blocks = node.machine.parts[NodeContext].lazy_free, getallocatedblocks()
+    garbage = node.machine.parts[NodeContext].lazy_free
+    blocks = getallocatedblocks()
     node.call("FLUSHALL")
     assert getallocatedblocks() > blocks - 1000
     assert free_all(garbage) > 10

@@ -35,7 +35,8 @@ def pack_all(node: MemoryNode) -> None:
 @pytest.mark.parametrize("words", CREATE_COMMANDS)
 def test_unpacked_collection_uses_more_memory_until_repacked(words: tuple[str, ...]) -> None:
     node = MemoryNode(maxmemory=10**9)
-    budget, key = node.machine.keyspace.budget, words[1]
+    budget = node.machine.keyspace.budget
+    key = words[1]
     node.call(*words)
     node.call("PEXPIRE", key, 1000)
     before = budget.used_bytes, node.call("DUMP", key)
@@ -53,10 +54,12 @@ def test_unpacked_collection_uses_more_memory_until_repacked(words: tuple[str, .
 @pytest.mark.slow
 def test_commands_reply_identically_on_packed_and_unpacked_collections(seed: int) -> None:
     random = Random(f"{seed} compaction")
-    reference, unpacked = MemoryNode(), MemoryNode()
+    reference = MemoryNode()
+    unpacked = MemoryNode()
     keys = [f"k{number}" for number in range(20)]
     for turn in range(2000):
-        key, member = random.choice(keys), random.choice(["a", "b", "1", "2", "x" * 70])
+        key = random.choice(keys)
+        member = random.choice(["a", "b", "1", "2", "x" * 70])
         args = random.choice(
             [
                 ("RPUSH", key, member),
@@ -81,11 +84,13 @@ def test_commands_reply_identically_on_packed_and_unpacked_collections(seed: int
 
 def test_small_json_documents_are_packed_into_allocator_pages() -> None:
     node = MemoryNode(maxmemory=10**9)
-    database, budget = node.session.db, node.machine.keyspace.budget
+    database = node.session.db
+    budget = node.machine.keyspace.budget
     for key, size in (("small", 300), ("longest", 64_997), ("large", 64_998)):
         node.call("JSON.SET", key, "$", f'"{"x" * size}"')
     node.call("PEXPIRE", "small", 1000)
-    used_bytes, usage = budget.used_bytes, node.call("MEMORY", "USAGE", "small")
+    used_bytes = budget.used_bytes
+    usage = node.call("MEMORY", "USAGE", "small")
     pack_all(node)
     assert len(database.collections_not_in_used_bytes(3)) == 1
     assert budget.used_bytes != used_bytes
@@ -96,7 +101,8 @@ def test_small_json_documents_are_packed_into_allocator_pages() -> None:
 
 def test_commands_reply_identically_on_packed_and_unpacked_json(seed: int) -> None:
     random = Random(f"{seed} documents")
-    reference, packed = MemoryNode(), MemoryNode()
+    reference = MemoryNode()
+    packed = MemoryNode()
     for node in (reference, packed):
         node.call("FT.CREATE", "index", "ON", "JSON", "SCHEMA", "$.n", "AS", "n", "NUMERIC")
     for turn in range(300):

@@ -43,7 +43,8 @@ def test_setting_maxmemory_measures_existing_values_in_background(prefix: bytes)
 
 def test_changing_policy_resets_access_stamps_in_background() -> None:
     node = MemoryNode(maxmemory_policy="allkeys-lfu")
-    keys, database = _fill(node), node.machine.keyspace.database(0)
+    keys = _fill(node)
+    database = node.machine.keyspace.database(0)
     node.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
     assert any(map(database.idle_s, keys))
     _finish_refresh(node)

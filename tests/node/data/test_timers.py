@@ -11,7 +11,8 @@ from ...support.memory_node import MemoryNode, is_blocked
 
 def run_for(node: MemoryNode, duration_ms: int) -> list[int]:
     """Sleep from deadline to deadline like a server, and return the time of each wakeup."""
-    machine, clock = node.machine, node.clock
+    machine = node.machine
+    clock = node.clock
     start_ms = clock.monotonic_ms
     wakeups: list[int] = []
     while True:

@@ -81,7 +81,8 @@ def _gating_directives() -> Iterator[str]:
     node = _pair().a
     attach_replica(node)
     for directive in Config.directives():
-        name, values = directive.name, _values_to_try(directive)
+        name = directive.name
+        values = _values_to_try(directive)
         if Trait.IMMUTABLE in directive.traits:
             if values and _is_gated(node_without_effect_recording(**{name: values[-1]})):
                 yield name
@@ -213,7 +214,8 @@ def test_redirect_follows_the_address_of_the_node_and_the_transport_of_the_clien
     pair = _pair()
     assert pair.a.call("GET", "a") == "MOVED 15495 127.0.0.1:7000"
     peer = pair.a.cluster.core.state.nodes[pair.b.id]
-    peer.port, peer.pport = 7001, 7002
+    peer.port = 7001
+    peer.pport = 7002
     pair.a.serve()
     assert pair.a.call("GET", "a") == "MOVED 15495 127.0.0.1:7001"
     pair.a.session.uses_tls = True

@@ -18,7 +18,8 @@ def sampled_request_prefix(*args: str) -> bytes:
 
 
 def test_hot_key_is_detected_among_many_cold_keys() -> None:
-    hot_keys, random = HotKeys(), Random(1)
+    hot_keys = HotKeys()
+    random = Random(1)
     for _ in range(20_000):
         name = "hot" if random.random() < 0.1 else f"user:{random.randrange(1_000_000)}"
         hot_keys.add_samples([sampled_request_prefix("get", name)], COMMANDS)

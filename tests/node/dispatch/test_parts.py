@@ -15,7 +15,9 @@ class Data:
 
 class Feature:
     def __init__(self, data: Data, limit: int, step: int = 1) -> None:
-        self.data, self.limit, self.step = data, limit, step
+        self.data = data
+        self.limit = limit
+        self.step = step
 
 
 def command(session: str, args: list[str], data: Data, feature: Feature) -> list[str]:

@@ -46,9 +46,11 @@ class ObstacleScenario:
     """A node with one obstacle, which only appears when `obstruct` is called."""
 
     def __init__(self, obstacle: str) -> None:
-        self.obstacle, self.args = obstacle, _WRONG_ARITY_ARGS.get(obstacle, _WRITE)
+        self.obstacle = obstacle
+        self.args = _WRONG_ARITY_ARGS.get(obstacle, _WRITE)
         self.node = node_without_effect_recording()
-        self.machine, self.client = self.node.machine, self.node.connect()
+        self.machine = self.node.machine
+        self.client = self.node.connect()
         self.session = self.client.session
         # The value must be an object rather than a packed string, or no write would wait for it.
         self.node.call("HSET", "hash", *range(600))
@@ -231,7 +233,8 @@ def test_command_entry_point_applies_every_check_unless_exempt(
 # --- everything that must notice a command --------------------------------------------------------
 
 #: Both are fast commands that run in the core, but their count can make them slow.
-_POP, _BLOCKING_POP = "LPOP list 2", "BLMPOP 0 1 list LEFT COUNT 2"
+_POP = "LPOP list 2"
+_BLOCKING_POP = "BLMPOP 0 1 list LEFT COUNT 2"
 _FILL = ("RPUSH", "list", *["x" * 100] * 5)
 Way = Callable[[MemoryNode, MemoryClient], None]
 
@@ -310,7 +313,9 @@ _UNOBSERVED: dict[Way, set[str]] = {
 
 def _is_observed(way: Way, name: str) -> bool:
     node = node_without_effect_recording(maxmemory_policy="allkeys-lru")
-    client, observer, gate = node.connect(), node.connect_resp3(), node.machine.gate
+    client = node.connect()
+    observer = node.connect_resp3()
+    gate = node.machine.gate
     node.send(_FILL, ["SCRIPT", "LOAD", _SCRIPT])
     start, read, pattern = _OBSERVERS[name]
     observer.send(*map(str.split, start.split("|")))

@@ -14,11 +14,9 @@ from clustrio.node.extensions.watching import _BUILTIN_MODULES_PREFIX, _WATCH_CA
 @pytest.fixture(autouse=True, scope="package")
 def _own_commands() -> Iterator[None]:
     load_families()
-    commands, functions, categories = (
-        dict(declared_commands()),
-        dict(LOADED_EXTENSION_COMMANDS),
-        [*ACL_CATEGORIES],
-    )
+    commands = dict(declared_commands())
+    functions = dict(LOADED_EXTENSION_COMMANDS)
+    categories = [*ACL_CATEGORIES]
     catalog.cache_clear()
     yield
     replace_command_table(commands)

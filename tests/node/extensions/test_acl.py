@@ -91,7 +91,8 @@ def connect_as_restricted_user(node: InMemoryShard) -> MemoryClient:
 @contextmanager
 def assert_no_forbidden_reads() -> Iterator[None]:
     """Fail if a forbidden index or series is read."""
-    complete, read = Index.finish_initial_scan, list[bytes]()
+    complete = Index.finish_initial_scan
+    read = list[bytes]()
 
     def note_index(index: Index) -> Any:
         read.extend(index.prefixes)
@@ -134,7 +135,8 @@ def test_search_and_ts_requests_for_forbidden_keys_fail_without_effect(
     setting: str, name: str
 ) -> None:
     shards = populate_shards([StandaloneNode()]) if setting == "alone" else new_cluster()
-    node, expected = shards[0], index_definitions(shards[-1])
+    node = shards[0]
+    expected = index_definitions(shards[-1])
     not_denied = []
     for line in FORBIDDEN_REQUESTS:
         if "CURSOR" in line:

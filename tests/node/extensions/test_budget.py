@@ -26,7 +26,8 @@ _REPEATS = 200
 _LARGE_STRING = "x" * 200_000
 #: Limits for a budget of 1 MB and 4,000 steps. One pass over a value stays within them, but
 #: `_REPEATS` passes exceed them by far.
-_PEAK_BYTES_MAX, _LINES_MAX = 10_000_000, 120_000
+_PEAK_BYTES_MAX = 10_000_000
+_LINES_MAX = 120_000
 _MANY_NUMBERS = range(2000)
 _ZEROS = ",".join("0" * 60)
 
@@ -120,7 +121,8 @@ def _syntax_by_module() -> dict[str, list[str]]:
     for line in Path(extensions.__file__).with_name("commands.tsv").read_text().splitlines():
         module, syntax, *_ = [*line.split("\t"), ""]
         if module:
-            commands = modules[module] = []
+            commands = []
+            modules[module] = commands
         else:
             commands.append(syntax)
     return modules
@@ -168,7 +170,8 @@ def _measure_request(node: MemoryNode, args: Sequence[CommandArg]) -> tuple[int,
     """Return the peak memory of a request in bytes, and how many lines of extension code it
     executed.
     """
-    lines, directories = 0, (*extensions.__path__, *modules.__path__)
+    lines = 0
+    directories = (*extensions.__path__, *modules.__path__)
 
     def count(frame: FrameType, event: str, value: Any) -> Any:
         nonlocal lines
@@ -208,7 +211,8 @@ def test_memory_and_work_are_bounded_for_all_module_commands(module: str) -> Non
     requests = [
         args for syntax in _syntax_by_module()[module] for args in _worst_case_requests(syntax)
     ]
-    node, unbounded = _node_with_large_value(module), []
+    node = _node_with_large_value(module)
+    unbounded = []
     for args in dict.fromkeys([*requests, *map(tuple, _EXTRA_REQUESTS.get(module, ()))]):
         request_bytes = sum(len(str(arg)) for arg in args)
         changes = node.machine.keyspace.effects.dirty
@@ -225,7 +229,9 @@ def test_memory_and_work_are_bounded_for_all_module_commands(module: str) -> Non
 
 @_needs_re2
 def test_expensive_regex_or_glob_is_rejected_before_matching() -> None:
-    node, text, pattern = MemoryNode(), "a" * 300_000, "a" + "[ab]{999}" * 3 + "c"
+    node = MemoryNode()
+    text = "a" * 300_000
+    pattern = "a" + "[ab]{999}" * 3 + "c"
     _replay_requests(node, ("JSON.SET", "json", "$", f'["{text}"]'))
     node.call("ARSET", "array", 0, text)
     assert node.call("JSON.GET", "json", f'$[?@=~"{pattern}"]') == _TIME_LIMIT_ERROR
@@ -278,7 +284,8 @@ def test_extension_memory_budget_scales_with_maxmemory() -> None:
 def test_write_over_budget_is_rejected_atomically_but_succeeds_on_replay(
     words: Sequence[CommandArg],
 ) -> None:
-    primary, replica = MemoryNode(extension_time_limit=0, maxmemory="1gb"), MemoryNode()
+    primary = MemoryNode(extension_time_limit=0, maxmemory="1gb")
+    replica = MemoryNode()
     for node in (primary, replica):
         _replay_requests(node, ("JSON.SET", "k", "$", _DOCUMENT))
     replica.call("CONFIG", "SET", "extension-time-limit", 1)
@@ -297,7 +304,8 @@ def test_write_over_budget_is_rejected_atomically_but_succeeds_on_replay(
 @pytest.mark.slow
 def test_large_json_requests_fit_in_default_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.undo()
-    node, count = MemoryNode(maxmemory="100mb"), 30_000
+    node = MemoryNode(maxmemory="100mb")
+    count = 30_000
     items = ",".join(f'{{"id":{number},"name":"item {number}"}}' for number in range(count))
     node.call("JSON.SET", "k", "$", f"[{items}]")
     assert node.call("JSON.GET", "k", "$[?@.id > 29998 && @.name != 'a'].id") == b"[29999]"

@@ -14,8 +14,13 @@ _BAD_FORMAT_ERROR = Failure("ERR Bad data format")
 #: For each module, commands that create a value and commands that access all of it.
 _COMMANDS_BY_MODULE = {
     "arrays": (
-        *("ARINSERT k a 12 1.5 a-longer-text", "ARSET k 99999999999 b", "ARLASTITEMS k 9"),
-        *("AROP k 0 9 SUM", "ARGREP k + - MATCH a", "ARDEL k 1", "ARINFO k FULL"),
+        "ARINSERT k a 12 1.5 a-longer-text",
+        "ARSET k 99999999999 b",
+        "ARLASTITEMS k 9",
+        "AROP k 0 9 SUM",
+        "ARGREP k + - MATCH a",
+        "ARDEL k 1",
+        "ARINFO k FULL",
     ),
     "bloom": ("BF.MADD k a b c", "BF.EXISTS k a", "BF.ADD k d", "BF.INFO k", "BF.SCANDUMP k 1"),
     "cuckoo": (
@@ -27,18 +32,33 @@ _COMMANDS_BY_MODULE = {
     ),
     "cms": ("CMS.INITBYDIM k 9 3", "CMS.INCRBY k a 5", "CMS.QUERY k a", "CMS.INFO k"),
     "vector_sets": (
-        *("VADD k VALUES 3 1 2 3 a", "VADD k REDUCE 2 VALUES 3 1 2 3 a SETATTR {}", "VINFO k"),
-        *("VADD k VALUES 3 3 2 1 b", "VSIM k ELE a WITHSCORES", "VEMB k a", "VREM k a"),
+        "VADD k VALUES 3 1 2 3 a",
+        "VADD k REDUCE 2 VALUES 3 1 2 3 a SETATTR {}",
+        "VINFO k",
+        "VADD k VALUES 3 3 2 1 b",
+        "VSIM k ELE a WITHSCORES",
+        "VEMB k a",
+        "VREM k a",
     ),
     "topk": ("TOPK.RESERVE k 3", "TOPK.ADD k a b c d", "TOPK.LIST k WITHCOUNT", "TOPK.COUNT k a"),
     "time_series": (
-        *("TS.CREATE k LABELS a b", "TS.CREATE l", "TS.CREATERULE k l AGGREGATION std.p 10"),
-        *("TS.MADD k 1 2 k 5 8 k 19 5", "TS.RANGE k - + AGGREGATION twa 5", "TS.INFO k"),
-        *("TS.MRANGE - + FILTER a=b", "TS.DEL k 2 7", "TS.GET l LATEST"),
+        "TS.CREATE k LABELS a b",
+        "TS.CREATE l",
+        "TS.CREATERULE k l AGGREGATION std.p 10",
+        "TS.MADD k 1 2 k 5 8 k 19 5",
+        "TS.RANGE k - + AGGREGATION twa 5",
+        "TS.INFO k",
+        "TS.MRANGE - + FILTER a=b",
+        "TS.DEL k 2 7",
+        "TS.GET l LATEST",
     ),
     "tdigest": (
-        *("TDIGEST.CREATE k COMPRESSION 5", "TDIGEST.ADD k 1 2 3 4 5 5 5 6", "TDIGEST.CDF k 3"),
-        *("TDIGEST.QUANTILE k 0 0.5 1", "TDIGEST.TRIMMED_MEAN k 0.1 0.9", "TDIGEST.BYRANK k 1"),
+        "TDIGEST.CREATE k COMPRESSION 5",
+        "TDIGEST.ADD k 1 2 3 4 5 5 5 6",
+        "TDIGEST.CDF k 3",
+        "TDIGEST.QUANTILE k 0 0.5 1",
+        "TDIGEST.TRIMMED_MEAN k 0.1 0.9",
+        "TDIGEST.BYRANK k 1",
     ),
 }
 
@@ -46,7 +66,8 @@ _COMMANDS_BY_MODULE = {
 @pytest.mark.slow
 @pytest.mark.parametrize("module", _COMMANDS_BY_MODULE)
 def test_restore_of_corrupt_module_payload_causes_no_internal_error(module: str, seed: int) -> None:
-    node, rng = MemoryNode(enable_debug_command="yes", rdbcompression="no"), Random(seed)
+    node = MemoryNode(enable_debug_command="yes", rdbcompression="no")
+    rng = Random(seed)
     lines = [line.split() for line in _COMMANDS_BY_MODULE[module]]
     for args in lines:
         node.call(*args)
@@ -74,10 +95,12 @@ def test_restore_of_corrupt_module_payload_causes_no_internal_error(module: str,
 def test_module_value_restored_with_extreme_integer_stays_loadable(
     module: str, extreme: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, lines = MemoryNode(), [line.split() for line in _COMMANDS_BY_MODULE[module]]
+    node = MemoryNode()
+    lines = [line.split() for line in _COMMANDS_BY_MODULE[module]]
     for args in lines:
         node.call(*args)
-    payload, read_part = node.call("DUMP", "k"), SavedParts.__next__
+    payload = node.call("DUMP", "k")
+    read_part = SavedParts.__next__
     remaining = 0
 
     def replace_one_integer(parts: SavedParts) -> Any:
@@ -113,7 +136,8 @@ def test_module_value_restored_with_extreme_integer_stays_loadable(
 def test_oom_during_multi_item_filter_insert_keeps_replica_consistent(
     create: str, add: str, look: str, last: str
 ) -> None:
-    node, replica = MemoryNode(maxmemory="3mb"), MemoryNode()
+    node = MemoryNode(maxmemory="3mb")
+    replica = MemoryNode()
     node.call(*create.split())
     empty = node.call(*look.split())
     assert node.call(*add.split(), *["same"] * 9, *range(1100)).startswith("OOM ")

@@ -240,7 +240,8 @@ def test_extension_state_is_isolated_between_nodes_in_different_threads() -> Non
         pile.numbers.append(1)
         return resp_version()
 
-    node, other = MemoryNode(), MemoryNode()
+    node = MemoryNode()
+    other = MemoryNode()
     node.call("HELLO", 3)
     assert node.call("PILE.MEET", "a") == 3
     assert node.take_propagated() == [[b"PILE.MEET", b"a"]]
@@ -267,7 +268,8 @@ def test_time_limit_lets_called_command_finish_but_rejects_later_calls() -> None
         session.db.record_change(args[1], "$", b"set")
         return b"+OK\r\n"
 
-    guard, node = ExtensionWatchdog(Config()), MemoryNode()
+    guard = ExtensionWatchdog(Config())
+    node = MemoryNode()
     node.machine.gate.commands_by_original_name[b"SET"].function = set_slowly
     assert node.call("PILE.LOOP", "a") == _TIME_LIMIT_ERROR
     assert node.call("GET", "a") == b"3"
@@ -285,13 +287,8 @@ def test_extension_time_limit_stops_infinite_loop_in_threaded_node() -> None:
     def run() -> None:
         config = Config()
         config.load("extension-time-limit 1\n")
-        (
-            THREAD_STATE.running_command.watchdog,
-            THREAD_STATE.running_command.is_run_time_monitored,
-        ) = (
-            ExtensionWatchdog(config),
-            False,
-        )
+        THREAD_STATE.running_command.watchdog = ExtensionWatchdog(config)
+        THREAD_STATE.running_command.is_run_time_monitored = False
         node = MemoryNode()
         replies.extend(node.call("PILE.FOREVER", calls) for calls in (0, 1))
 
@@ -313,13 +310,8 @@ def test_extension_time_limit_counts_only_cpu_time() -> None:
     def run() -> None:
         config = Config()
         config.load("extension-time-limit 100\n")
-        (
-            THREAD_STATE.running_command.watchdog,
-            THREAD_STATE.running_command.is_run_time_monitored,
-        ) = (
-            ExtensionWatchdog(config),
-            False,
-        )
+        THREAD_STATE.running_command.watchdog = ExtensionWatchdog(config)
+        THREAD_STATE.running_command.is_run_time_monitored = False
         replies.append(MemoryNode().call("PILE.DOZE"))
 
     replies: list[object] = []
@@ -349,13 +341,8 @@ def test_extension_watchdog_holds_no_reference_to_deleted_value(
     def run() -> None:
         config = Config()
         config.load("extension-time-limit 0\n")
-        (
-            THREAD_STATE.running_command.watchdog,
-            THREAD_STATE.running_command.is_run_time_monitored,
-        ) = (
-            ExtensionWatchdog(config),
-            False,
-        )
+        THREAD_STATE.running_command.watchdog = ExtensionWatchdog(config)
+        THREAD_STATE.running_command.is_run_time_monitored = False
         node = MemoryNode()
         replies.extend(node.call(name, "a") for name in ("PILE.WATCHED", "DEL"))
 

@@ -15,8 +15,11 @@ from clustrio.node.formats.rdb.modules import build_value_from_parts
 from ...support.memory_node import Failure, MemoryNode
 
 _CREATE_SKETCH_COMMANDS = (
-    *("BF.RESERVE k 0.01 10000", "CF.RESERVE k 20000", "CMS.INITBYDIM k 2000 5"),
-    *("TOPK.RESERVE k 1000", "TDIGEST.CREATE k"),
+    "BF.RESERVE k 0.01 10000",
+    "CF.RESERVE k 20000",
+    "CMS.INITBYDIM k 2000 5",
+    "TOPK.RESERVE k 1000",
+    "TDIGEST.CREATE k",
 )
 
 
@@ -37,7 +40,8 @@ def _send_commands(node: MemoryNode, lines: str) -> list[object]:
     ids=["layers", "means", "weights", "centroids", "retention"],
 )
 def test_extreme_module_value_is_identical_after_replication_and_restore(lines: str) -> None:
-    node, replica = MemoryNode(enable_debug_command="yes"), MemoryNode(enable_debug_command="yes")
+    node = MemoryNode(enable_debug_command="yes")
+    replica = MemoryNode(enable_debug_command="yes")
     _send_commands(node, lines)
     digest = node.call("DEBUG", "DIGEST-VALUE", "k")
     replica.send(*node.take_propagated())
@@ -143,7 +147,8 @@ def test_topk_reserve_allocates_no_objects_for_empty_entries() -> None:
 
 @pytest.mark.slow
 def test_parsed_json_cache_is_counted_and_limited_to_eighth_of_maxmemory() -> None:
-    limit_bytes, text = 24_000_000, "[" + ",".join(['{"a":[1.5,"text"]}'] * 3700) + "]"
+    limit_bytes = 24_000_000
+    text = "[" + ",".join(['{"a":[1.5,"text"]}'] * 3700) + "]"
     node = MemoryNode(maxmemory=limit_bytes)
     node.send(*(("JSON.SET", key, "$", text) for key in range(5)))
     budget = node.machine.keyspace.budget

@@ -59,7 +59,8 @@ def test_snapshot_with_disallowed_metadata_command_is_rejected(tmp_path: Path, t
 def test_rdb_skip_refused_keys_skips_disallowed_metadata_commands(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, warnings = MemoryNode(rdb_skip_refused_keys="yes"), list[str]()
+    node = MemoryNode(rdb_skip_refused_keys="yes")
+    warnings = list[str]()
     monkeypatch.setattr(node.machine.log, "warning", warnings.append)
     fields = metadata_field(b"RULES.SET", b"x"), metadata_field(b"FLUSHALL")
     assert load_snapshot_metadata(node, tmp_path, *fields) == [[b"RULES.SET", b"x"]]

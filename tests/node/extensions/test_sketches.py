@@ -116,7 +116,8 @@ def test_sketch_commands_return_exact_replies_for_small_inputs(name: str) -> Non
 
 
 def test_tdigest_of_many_values_is_compact_and_accurate(seed: int) -> None:
-    node, values = MemoryNode(), Random(seed).sample(range(5000), 5000)
+    node = MemoryNode()
+    values = Random(seed).sample(range(5000), 5000)
     node.call("HELLO", 3)
     node.call("TDIGEST.CREATE", "t")
     node.call("TDIGEST.ADD", "t", *values)
@@ -128,7 +129,8 @@ def test_tdigest_of_many_values_is_compact_and_accurate(seed: int) -> None:
 
 
 def test_topk_finds_frequent_items_among_many_rare_ones(seed: int) -> None:
-    node, items = MemoryNode(), [*"aaabbc" * 100, *map(str, range(500))]
+    node = MemoryNode()
+    items = [*"aaabbc" * 100, *map(str, range(500))]
     Random(seed).shuffle(items)
     node.call("TOPK.RESERVE", "k", 3, 50, 5, 0.9)
     node.call("TOPK.ADD", "k", *items)

@@ -73,7 +73,8 @@ def _change_as_tuple(change: Change) -> tuple[int, bytes | None, object]:
 
 
 def test_other_clients_are_served_while_extension_command_yields(node: MemoryNode) -> None:
-    runner, other = install_manual_job_runner(node), node.connect()
+    runner = install_manual_job_runner(node)
+    other = node.connect()
     node.call("SET", "a", 1)
     assert node.send_undecoded(["WAIT.SUM", "a", "b"], ["GET", "b"]) == b""
     assert other.call("INCR", "a") == 2
@@ -85,7 +86,8 @@ def test_other_clients_are_served_while_extension_command_yields(node: MemoryNod
 
 
 def test_yielding_command_does_not_resume_while_writes_are_held(node: MemoryNode) -> None:
-    runner, other = install_manual_job_runner(node), node.connect()
+    runner = install_manual_job_runner(node)
+    other = node.connect()
     node.send_undecoded(["WAIT.SUM", "a", "b"])
     other.call("CLIENT", "PAUSE", 60_000, "WRITE")
     runner.jobs.pop()()
@@ -96,7 +98,8 @@ def test_yielding_command_does_not_resume_while_writes_are_held(node: MemoryNode
 
 
 def test_yielding_command_propagates_modified_value_as_restore(node: MemoryNode) -> None:
-    runner, replica = install_manual_job_runner(node), MemoryNode()
+    runner = install_manual_job_runner(node)
+    replica = MemoryNode()
     assert node.send_undecoded(["WAIT.WRITE", "a", "text"]) == b""
     runner.jobs.pop()()
     assert node.take_pushed() == [4]
@@ -108,7 +111,8 @@ def test_yielding_command_propagates_modified_value_as_restore(node: MemoryNode)
 
 
 def test_key_deleted_while_command_yields_is_not_recreated(node: MemoryNode) -> None:
-    runner, other = install_manual_job_runner(node), node.connect()
+    runner = install_manual_job_runner(node)
+    other = node.connect()
     node.send_undecoded(["WAIT.WRITE", "a", "text"])
     other.call("DEL", "a")
     runner.jobs.pop()()
@@ -117,7 +121,8 @@ def test_key_deleted_while_command_yields_is_not_recreated(node: MemoryNode) -> 
 
 
 def test_yielding_command_is_not_resumed_after_client_disconnects(node: MemoryNode) -> None:
-    runner, other = install_manual_job_runner(node), node.connect()
+    runner = install_manual_job_runner(node)
+    other = node.connect()
     other.send_undecoded(["WAIT.SUM", "a", "b"])
     node.machine.disconnect_client(other.session)
     runner.jobs.pop()()

@@ -86,7 +86,8 @@ class LeaseSimulation:
             return self.read_key(reader)
         if is_loading:
             return f"two clients load {reader.key!r}"
-        reader.state, reader.loaded_version = "loading", self.row_versions[reader.key]
+        reader.state = "loading"
+        reader.loaded_version = self.row_versions[reader.key]
         return ""
 
     def is_loading(self, key: bytes) -> bool:
@@ -124,7 +125,8 @@ class LeaseSimulation:
         source, target = self.nodes[self.owner], self.nodes[1 - self.owner]
         is_failover = self.rng.random() < 0.5
         for key in KEYS:
-            value, left_ms = source.call("GET", key), source.call("PTTL", key)
+            value = source.call("GET", key)
+            left_ms = source.call("PTTL", key)
             target.machine.keyspace.database(0).delete(key)
             if value is not None and left_ms > 0:
                 target.call("SET", key, value, "PX", left_ms)

@@ -74,7 +74,8 @@ def test_lease_fill_is_rejected_after_write_flush_or_demotion(change: list[str |
 
 def test_lease_is_released_when_holder_disconnects_or_times_out() -> None:
     node = MemoryNode()
-    loader, other = node.connect(), node.connect()
+    loader = node.connect()
+    other = node.connect()
     loader.call("LEASE", "TAKE", "k", "t", 1_000)
     other.send(["LEASE", "GET", "k", "BLOCK", 0])
     loader.machine.clients.disconnect(loader.session)
@@ -94,7 +95,8 @@ def test_lease_is_released_when_holder_disconnects_or_times_out() -> None:
 
 def test_lease_take_with_same_token_moves_lease_to_new_connection() -> None:
     node = MemoryNode()
-    broken, new = node.connect(), node.connect()
+    broken = node.connect()
+    new = node.connect()
     assert broken.call("LEASE", "TAKE", "k", "t", 1_000) == 1
     assert new.call("LEASE", "TAKE", "k", "t", 1_000) == 1
     broken.machine.clients.disconnect(broken.session)
@@ -114,7 +116,8 @@ def test_lease_get_flags_frequently_read_key_as_hot() -> None:
 
 def test_tracking_client_gets_invalidation_when_lease_ends() -> None:
     node = MemoryNode()
-    loader, other = node.connect(), node.connect()
+    loader = node.connect()
+    other = node.connect()
     other.call("HELLO", 3)
     other.call("CLIENT", "TRACKING", "ON")
     loader.call("LEASE", "TAKE", "k", "t", 1_000)

@@ -102,7 +102,8 @@ def test_many_single_slot_migrations_are_batched_into_one_notification() -> None
 
 def test_atomic_slot_migration_notifies_at_start_and_end() -> None:
     pair = MigrationPair()
-    client, elsewhere = connect_subscribed_client(pair.a), connect_subscribed_client(pair.b)
+    client = connect_subscribed_client(pair.a)
+    elsewhere = connect_subscribed_client(pair.b)
     pair.begin(0, 99)
     assert take_notifications(client) == [[b"SMIGRATING", b"0-99"]]
     pair.send_all_chunks()
@@ -113,7 +114,8 @@ def test_atomic_slot_migration_notifies_at_start_and_end() -> None:
 
 def test_smigrated_uses_same_addresses_as_redirects() -> None:
     pair = MigrationPair()
-    plain, encrypted = connect_subscribed_client(pair.a), connect_subscribed_client(pair.a)
+    plain = connect_subscribed_client(pair.a)
+    encrypted = connect_subscribed_client(pair.a)
     encrypted.session.uses_tls = True
     settings = (
         "cluster-announce-hostname",

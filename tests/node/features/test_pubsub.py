@@ -39,7 +39,8 @@ def test_pubsub_delivers_messages_forwarded_by_other_nodes() -> None:
 
 def test_pubsub_drops_matchers_of_unsubscribed_patterns() -> None:
     node = MemoryNode()
-    client, keeper = node.connect(), node.connect()
+    client = node.connect()
+    keeper = node.connect()
     keeper.call("PSUBSCRIBE", "a*")
     for number in range(100):
         client.call("PSUBSCRIBE", f"p{number}*")

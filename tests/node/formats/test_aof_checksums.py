@@ -18,7 +18,8 @@ def chunk_size(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) 
 
 
 def file_of(*writes: bytes) -> bytes:
-    checksum, data = RunningChecksum(), b""
+    checksum = RunningChecksum()
+    data = b""
     for write in writes:
         data += b"".join(checksum.add_write([write]))
     return data

@@ -117,12 +117,14 @@ def test_aof_fast_parser_handles_common_annotations_at_any_chunk_boundary() -> N
 
 @pytest.mark.parametrize("name", ANNOTATED_AOF_CASES)
 def test_aof_entries_and_offsets_do_not_depend_on_chunk_boundaries(name: str) -> None:
-    entries, data = ANNOTATED_AOF_CASES[name], encode_entries(ANNOTATED_AOF_CASES[name])
+    entries = ANNOTATED_AOF_CASES[name]
+    data = encode_entries(ANNOTATED_AOF_CASES[name])
     expected = [
         (len(encode_entries(entries[:index])), entry) for index, entry in enumerate(entries)
     ]
     for size in range(len(data) + 1):
-        reader, found = AofReader(with_annotations=True), []
+        reader = AofReader(with_annotations=True)
+        found = []
         for chunk in (data[:size], data[size:], None):
             batch = reader.finish() if chunk is None else reader.feed(chunk)
             found += [(reader.offset_of_command(index), entry) for index, entry in enumerate(batch)]
@@ -192,7 +194,8 @@ def test_aof_reader_rejects_malformed_command_with_its_offset(data: bytes) -> No
 
 
 def test_zeros_starting_inside_aof_annotation_are_reported_as_corruption() -> None:
-    head, lost = encode_entries([SET]), encode_entries([[b"#WRITES:33"], SET, [b"#WRITES:66"]])
+    head = encode_entries([SET])
+    lost = encode_entries([[b"#WRITES:33"], SET, [b"#WRITES:66"]])
     # A power failure has replaced everything from the first number to the last line ending.
     zeroed = b"#WRITES:".ljust(len(lost) - 2, b"\0") + b"\r\n"
     assert read_until_corruption(head + zeroed + encode_entries([SET]))[2] == len(head)

@@ -70,7 +70,8 @@ def test_identical_http_header_blocks_are_parsed_once() -> None:
         b"GET /8 HTTP/1.1\r\n" + head,
         b"GET /9 HTTP/1.0\r\n" + head,
     ]
-    conversation, requests = HttpRequestStream(_BODY_BYTES_MAX), []
+    conversation = HttpRequestStream(_BODY_BYTES_MAX)
+    requests = []
     for data in repeated:
         conversation.buffer_input(data)
         while (request := conversation.next_request()) is not None:
@@ -238,7 +239,8 @@ def test_fuzzed_http_requests_are_parsed_or_cleanly_rejected() -> None:
         b"PUT /cache/k HTTP/1.1\r\nHost: h\r\nContent-Type: application/json\r\n",
     )
     bodies = (b'{"keys": ["a", "b"]}', b'{"value": "v", "ttl_seconds": 5}', b"\xff")
-    served = refused = 0
+    served = 0
+    refused = 0
     for _ in range(3000):
         body = rng.choice(bodies)
         data = bytearray(rng.choice(heads) + b"Content-Length: %d\r\n\r\n" % len(body) + body)

@@ -34,7 +34,8 @@ def cache_node(policy: str, limit_bytes: int = LIMIT_BYTES) -> MemoryNode:
 
 def measure_miss_ratio(node: MemoryNode, requests: Sequence[int]) -> float:
     """Send the requests at 400 per simulated second, and return the miss ratio."""
-    client, count = node.connect(), 0
+    client = node.connect()
+    count = 0
     for first in range(0, len(requests), 400):
         batch = b"".join([_SET_NX_GET_TEMPLATE % key for key in requests[first : first + 400]])
         count += node.machine.process_input(client.session, batch).count(b"$-1\r\n")
@@ -105,7 +106,7 @@ def test_adaptive_eviction_keeps_new_key_even_if_all_keys_are_recent() -> None:
     node = cache_node("allkeys-adaptive", 60_000)
     write_filler_keys(node, 200)
     for number in range(300):
-        node.send(*(("TOUCH", *node.call("KEYS", "*")), ("SET", number, VALUE)))
+        node.send(("TOUCH", *node.call("KEYS", "*")), ("SET", number, VALUE))
         assert node.call("GET", number) == VALUE
 
 

@@ -33,10 +33,8 @@ pytestmark = [
 
 #: In a request, these stand for each existing key, and for a missing key that belongs to it.
 _KEY_NUMBER_PLACEHOLDER = b"#####"
-_EXISTING_KEY, _MISSING_KEY = (
-    b"{k}old" + _KEY_NUMBER_PLACEHOLDER,
-    b"{k}new" + _KEY_NUMBER_PLACEHOLDER,
-)
+_EXISTING_KEY = b"{k}old" + _KEY_NUMBER_PLACEHOLDER
+_MISSING_KEY = b"{k}new" + _KEY_NUMBER_PLACEHOLDER
 #: The generated requests often name these members.
 _MEMBERS = ("x", "y", "z", "a", "b", "1")
 #: A request that makes a value larger by more than this adds data.
@@ -55,16 +53,15 @@ end
 
 def compressible_strings(number: int, how_many: int) -> list[str]:
     """Return strings of 60 bytes, of which only 12 differ between keys."""
-    common, own = shake_128(b"common"), shake_128(b"%d" % number)
+    common = shake_128(b"common")
+    own = shake_128(b"%d" % number)
     first, second = common.hexdigest(24 * how_many), own.hexdigest(6 * how_many)
     return [first[48 * n : 48 * n + 48] + second[12 * n : 12 * n + 12] for n in range(how_many)]
 
 
 def hash_field_args(number: int) -> list[CommandArg]:
-    names, values = (
-        [*_MEMBERS, *map(str, range(10, 40))],
-        ["1", "2", *compressible_strings(number, 34)],
-    )
+    names = [*_MEMBERS, *map(str, range(10, 40))]
+    values = ["1", "2", *compressible_strings(number, 34)]
     return [each for pair in zip(names, values, strict=True) for each in pair]
 
 
@@ -172,7 +169,8 @@ class RequestProbe(MemoryNode):
 
     def _data_bytes(self) -> int:
         """Return the size of the values, regardless of how they are stored."""
-        keyspace, size_bytes = self.machine.keyspace, 0
+        keyspace = self.machine.keyspace
+        size_bytes = 0
         for database in keyspace.existing_databases():
             self.call("SELECT", database.index)
             size_bytes += sum(map(self._value_bytes, self.call("KEYS", "*")))
@@ -193,7 +191,8 @@ class RequestProbe(MemoryNode):
         if request[0].upper() == b"RESTORE" and b"REPLACE" in map(bytes.upper, request):
             return None  # The payload is new data, possibly of a type that isn't compressed.
         effects = keyspace.effects
-        dirty, reply = effects.dirty, self.call(*request)
+        dirty = effects.dirty
+        reply = self.call(*request)
         if effects.dirty == dirty:
             # A null reply may mean that the command would block.
             return None if reply is None else 0 if isinstance(reply, Failure) else 1
@@ -219,7 +218,8 @@ class RequestProbe(MemoryNode):
                 return one_of_values("100000000")
             return rule.vocabulary(argument)
 
-        best, own_rule = None, evolve(rule, vocabulary=vocabulary)
+        best = None
+        own_rule = evolve(rule, vocabulary=vocabulary)
         for _ in range(draws):
             request = own_rule.draw(random, (1, 2))
             rank = self.rank(request) if _EXISTING_KEY in request else None
@@ -235,7 +235,8 @@ class FilledNode(CompressionNode):
 
     def __init__(self, kind: str, limit_bytes: int) -> None:
         super().__init__("allkeys-lru", maxmemory=limit_bytes)
-        self.limit_bytes, self._creations = limit_bytes, list[bytes]()
+        self.limit_bytes = limit_bytes
+        self._creations = list[bytes]()
         for number in count():
             self._creations.append(encode_for_key(_VALUE_KINDS[kind][1](number), number))
             self.run(self._creations[-1])
@@ -273,8 +274,11 @@ class FilledNode(CompressionNode):
 
     def capacity_problems(self, data: bytes) -> Iterator[str]:
         """Run requests, yield the ways in which they have reduced the capacity, and undo them."""
-        keyspace, before_bytes, self.peak_bytes = self.machine.keyspace, self.used_bytes, 0
-        dirty, index_bytes = keyspace.effects.dirty, keyspace.field_ttl_index_bytes
+        keyspace = self.machine.keyspace
+        before_bytes = self.used_bytes
+        self.peak_bytes = 0
+        dirty = keyspace.effects.dirty
+        index_bytes = keyspace.field_ttl_index_bytes
         self.run(data)
         self.finish_background_work()
         # Shortening a field's TTL adds an entry to an index, with or without compression.
@@ -336,7 +340,9 @@ def node(kind: str, pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch
 def test_command_adding_no_data_keeps_compressed_node_capacity(
     node: FilledNode, kind: str, seed: int
 ) -> None:
-    probe, problems, edit_count = RequestProbe(kind), [], 0
+    probe = RequestProbe(kind)
+    problems = []
+    edit_count = 0
     assert node.used_bytes + node.codec.usage_stats()[2] > 1.3 * node.limit_bytes, (
         "too little is saved"
     )

@@ -83,10 +83,12 @@ class CompressionNode(MemoryNode):
         )
         self.set_effect_recording(False)
         self.compression = self.machine.parts[NodeContext].compression
-        self.codec, self.budget = self.compression.codec, self.machine.keyspace.budget
+        self.codec = self.compression.codec
+        self.budget = self.machine.keyspace.budget
         self.jobs: list[tuple[Callable[[], Any], Callable[[Any, BaseException | None], None]]] = []
         self.compression.set_job_runner(lambda job, done: self.jobs.append((job, done)))
-        self.peak_bytes = self.wait_count = 0
+        self.peak_bytes = 0
+        self.wait_count = 0
 
     def _tick_timer(self) -> int:
         self._timer_ns += 50_000
@@ -282,7 +284,8 @@ def test_writers_resume_when_dictionary_training_is_no_longer_needed(
 def test_full_node_rejects_writes_without_retrying_compression(
     make: Callable[[Iterable[int]], Iterator[Request]],
 ) -> None:
-    node, requests = CompressionNode(), make(count())
+    node = CompressionNode()
+    requests = make(count())
     node.write_until_rejected(requests)
     node.finish_background_work()
     node.write_until_rejected(requests)
@@ -400,11 +403,13 @@ def test_incompressible_writes_do_not_leave_other_keys_uncompressed(policy: str)
 def test_script_editing_every_compressed_key_stays_near_maxmemory(
     make: Callable[[], CompressionNode],
 ) -> None:
-    node, key_count = make(), UNCOMPRESSED_CAPACITY * 3 // 2
+    node = make()
+    key_count = UNCOMPRESSED_CAPACITY * 3 // 2
     node.advance(10_000)
     node.send_fast(set_requests(range(key_count)))
     node.finish_background_work()
-    current, total_count = node.codec.current_dictionary, node.call("DBSIZE")
+    current = node.codec.current_dictionary
+    total_count = node.call("DBSIZE")
     node.send_fast([("EVAL", EDIT_ALL_KEYS_SCRIPT, 0, key_count)])
     node.finish_background_work()
     assert node.peak_bytes < 1.05 * LIMIT_BYTES
@@ -496,10 +501,8 @@ def test_compression_does_no_work_until_memory_is_short(
 
 @needs_compiled_core
 def test_incompressible_data_causes_no_memory_overhead_and_few_trainings() -> None:
-    node, uncompressed = (
-        CompressionNode("allkeys-lru"),
-        CompressionNode("allkeys-lru", value_compression="no"),
-    )
+    node = CompressionNode("allkeys-lru")
+    uncompressed = CompressionNode("allkeys-lru", value_compression="no")
     for each in (node, uncompressed):
         each.send_slowly(set_requests(range(5 * UNCOMPRESSED_CAPACITY), incompressible_value))
     assert node.codec.compressions == node.compression.used_bytes == 0
@@ -690,7 +693,8 @@ def test_enabling_compression_without_zstd_returns_error(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("policy", POLICIES)
 def test_no_keys_are_lost_when_data_changes_during_dictionary_training(policy: str) -> None:
-    node, numbers = CompressionNode(policy), count()
+    node = CompressionNode(policy)
+    numbers = count()
     while not (node.jobs and node.compression.training_count):
         node.finish_background_work()
         node.send_fast(set_requests(islice(numbers, 32)))

@@ -193,7 +193,8 @@ def test_eviction_candidate_is_reevaluated_after_being_accessed() -> None:
     node = MemoryNode(maxmemory="1gb", maxmemory_policy="allkeys-lru")
     node.call("MSET", *(arg for number in range(50) for arg in (number, "x")))
     node.advance(1000)
-    policy, database = node.machine.parts[Eviction].policy, node.session.db
+    policy = node.machine.parts[Eviction].policy
+    database = node.session.db
     assert database.pick_eviction_victim(policy.eviction_order, policy.only_volatile, 5) is not None
     for number in range(50):
         node.call("GET", number)
@@ -213,7 +214,8 @@ def test_oldest_keys_are_evicted_first_even_if_time_passes_between_evictions() -
     for key in keys:
         node.call("SET", key, "x")
         node.advance(1000)
-    policy, database = node.machine.parts[Eviction].policy, node.session.db
+    policy = node.machine.parts[Eviction].policy
+    database = node.session.db
     for oldest in keys:
         # A sample of this size includes every key.
         victim = database.pick_eviction_victim(policy.eviction_order, policy.only_volatile, 2000)

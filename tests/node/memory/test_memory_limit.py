@@ -44,7 +44,13 @@ def test_memory_limit_state_follows_used_memory() -> None:
         limit.allow_overdraft()
         states.append(limit.state.value)
     assert states == [
-        *("below", "overdrawn", "overdrawn", "writers_wait", "overdrawn", "writers_wait", "below")
+        "below",
+        "overdrawn",
+        "overdrawn",
+        "writers_wait",
+        "overdrawn",
+        "writers_wait",
+        "below",
     ]
     budget.used_bytes = 1001
     assert limit.state is LimitState.FULL
@@ -81,7 +87,8 @@ def test_field_ttl_index_counts_as_used_memory_until_hashes_are_deleted() -> Non
 
 def test_field_ttl_index_resizes_in_small_steps() -> None:
     index = node_without_effect_recording().session.db.volatile_hashes
-    keys, sizes = [b"session:%d" % number for number in range(20_000)], [0]
+    keys = [b"session:%d" % number for number in range(20_000)]
+    sizes = [0]
     for key in keys:
         index.schedule(key, 1)
         sizes.append(index.used_bytes)
@@ -173,7 +180,8 @@ def _lua_state_count() -> int:
 @pytest.mark.slow
 @pytest.mark.usefixtures("_without_collections")
 def test_flushed_lua_state_is_freed_without_garbage_collector() -> None:
-    node, before = MemoryNode(), _lua_state_count()
+    node = MemoryNode()
+    before = _lua_state_count()
     library = "#!lua name=l\nredis.register_function('f', function() return redis.call('PING') end)"
     assert node.call("FUNCTION", "LOAD", library) == b"l"
     assert node.call("FCALL", "f", 0) == node.call("EVAL", "return redis.call('PING')", 0) == "PONG"

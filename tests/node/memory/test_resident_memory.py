@@ -254,7 +254,8 @@ class _FloodedNode:
     """A full node whose unauthenticated peers use 60 MB."""
 
     def __init__(self) -> None:
-        self.node, self.peers_mb = _full_node(), 60
+        self.node = _full_node()
+        self.peers_mb = 60
         self.node.machine.parts[PendingLogins].memory_usage_callbacks.append(
             lambda: self.peers_mb * MB
         )

@@ -93,7 +93,8 @@ def test_writer_queue_releases_all_writers_once_eviction_is_fast() -> None:
 
 def test_writer_queue_skips_disconnected_client() -> None:
     node = SlowEvictionNode()
-    gone, other = node.connect_waiting_writer(), node.connect_waiting_writer()
+    gone = node.connect_waiting_writer()
+    other = node.connect_waiting_writer()
     node.machine.disconnect_client(gone.session)
     assert node.run_queue_step() == {other.session.id: ["OK"]}
 
@@ -136,7 +137,8 @@ def connect_over_socket(node: SlowEvictionNode) -> Iterator[tuple[DataPlane, Soc
 def test_input_buffer_of_queued_writer_stays_bounded() -> None:
     node = SlowEvictionNode()
     rest = memoryview(b"".join(encode_command([b"SET", b"k%d" % n, bytes(MB)]) for n in range(20)))
-    received, waited = b"", 0
+    received = b""
+    waited = 0
     with connect_over_socket(node) as (plane, client):
         for _ in range(40):
             for _ in range(50):
@@ -172,7 +174,8 @@ def test_half_closed_client_gets_replies_to_its_queued_writes() -> None:
 @pytest.mark.parametrize("how", [socket.SHUT_WR, socket.SHUT_RDWR])
 def test_queued_writes_of_closed_connection_still_run_one_per_step(how: int) -> None:
     node = SlowEvictionNode()
-    database, counts = node.session.db, []
+    database = node.session.db
+    counts = []
     with connect_over_socket(node) as (plane, client):
         client.send(b"".join(b"SETRANGE k%d 1100000 x\r\n" % n for n in range(3)))
         client.socket.shutdown(how)
@@ -201,19 +204,22 @@ def node_full_of_small_keys(size_bytes: int = 30 * MB) -> SlowEvictionNode:
 @pytest.mark.slow
 def test_writers_cannot_outrun_eviction() -> None:
     node = node_full_of_small_keys()
-    done, is_waiting = 0, False
+    done = 0
+    is_waiting = False
     for _ in range(400):
         replies = [] if is_waiting else node.send(node.write())
         node.machine.chores["eviction"].step(lambda: True)
         replies += node.run_queue_step().get(node.session.id, [])
-        done, is_waiting = done + replies.count("OK"), not replies
+        done = done + replies.count("OK")
+        is_waiting = not replies
         assert node.machine.keyspace.budget.used_bytes < 35 * MB
     assert done > 10
 
 
 @pytest.mark.slow
 def test_writer_queue_bounds_pending_bytes_across_many_connections() -> None:
-    node, clients = node_full_of_small_keys(), []
+    node = node_full_of_small_keys()
+    clients = []
     node.step_ns = 1_000_000
     for number in range(400):
         clients.append(node.connect())

@@ -54,10 +54,19 @@ def test_aof_buffer_preserves_command_order() -> None:
     node.call("GET", "b")
     node.call("SET", "e", 1)
     assert take_logged_commands(buffer) == [
-        *(b"SELECT 0", b"SET a 1", b"SET a 2", b"MULTI", b"INCR a", b"INCR a", b"EXEC"),
-        *(b"SET b 1 PXAT %d" % (START_MS + 1000), b"SET c 1"),
+        b"SELECT 0",
+        b"SET a 1",
+        b"SET a 2",
+        b"MULTI",
+        b"INCR a",
+        b"INCR a",
+        b"EXEC",
+        b"SET b 1 PXAT %d" % (START_MS + 1000),
+        b"SET c 1",
         *(b"SET many:%d 1" % number for number in range(8)),
-        *(b"SET d 1", b"DEL b", b"SET e 1"),
+        b"SET d 1",
+        b"DEL b",
+        b"SET e 1",
     ]
 
 

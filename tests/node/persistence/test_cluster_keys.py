@@ -11,8 +11,11 @@ from clustrio.slots.hashing import key_slot
 from ...support.clustered_node import SilentBus
 from ...support.memory_node import MemoryNode
 
-MY_ID, OTHER_ID = "a" * 40, "b" * 40
-UNASSIGNED_SLOT_KEY, OWN_SLOT_KEY, FOREIGN_SLOT_KEY = b"free", b"own", b"foreign"
+MY_ID = "a" * 40
+OTHER_ID = "b" * 40
+UNASSIGNED_SLOT_KEY = b"free"
+OWN_SLOT_KEY = b"own"
+FOREIGN_SLOT_KEY = b"foreign"
 
 
 def restarted_cluster_node() -> tuple[MemoryNode, Cluster]:

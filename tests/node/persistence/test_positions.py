@@ -41,7 +41,8 @@ def log() -> bytes:
     """Return an AOF with three writes. The last one has no position, because the stream was still
     being applied.
     """
-    node, stream = MemoryNode(), FakeReplicationStream()
+    node = MemoryNode()
+    stream = FakeReplicationStream()
     feed = AofBuffer(node.machine.clock)
     feed.shard_stream = stream
     feed.start_file()
@@ -61,7 +62,8 @@ def test_aof_annotation_lines_fit_redis_line_buffer(log: bytes) -> None:
 
 
 def read_aof_with_positions(log: bytes) -> tuple[PositionReader, list[list[bytes]]]:
-    reader, positions = AofReader(with_annotations=True), PositionReader()
+    reader = AofReader(with_annotations=True)
+    positions = PositionReader()
     return positions, positions.feed_entries(reader.feed(log) + reader.finish())
 
 

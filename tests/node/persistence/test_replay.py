@@ -128,7 +128,12 @@ def test_aof_contains_writes_transactions_and_one_timestamp_per_second() -> None
     data = b"".join(feed.drain())
     commands = AofReader().feed(data)
     assert [b" ".join(each) for each in commands] == [
-        *(b"SELECT 0", b"SET a 1", b"MULTI", b"INCR a", b"INCR a", b"EXEC")
+        b"SELECT 0",
+        b"SET a 1",
+        b"MULTI",
+        b"INCR a",
+        b"INCR a",
+        b"EXEC",
     ]
     assert not feed.size_bytes
     feed.start_file()

@@ -69,7 +69,8 @@ def test_snapshot_includes_keys_of_unfinished_import() -> None:
 @pytest.mark.parametrize("name", ["RPUSH", "SADD", "HSET"])
 def test_snapshot_blocks_only_client_that_modifies_large_value(node: MemoryNode, name: str) -> None:
     node.call(name, "large", *_ELEMENTS)
-    before, writer = data_digest(node.machine.keyspace), node.connect()
+    before = data_digest(node.machine.keyspace)
+    writer = node.connect()
     snapshot = start_snapshot(node)
     assert writer.send([name, "large", "a", "b"], ["PING"]) == []
     assert node.send(["SET", "other", 1], ["EXISTS", "large"]) == ["OK", 1]
@@ -87,7 +88,8 @@ def test_snapshot_blocks_only_client_that_modifies_large_value(node: MemoryNode,
 def test_partial_snapshot_has_exactly_the_old_values_of_selected_keys(
     change: str, step_count: int
 ) -> None:
-    node, expected = node_without_effect_recording(cluster_enabled="yes"), MemoryNode()
+    node = node_without_effect_recording(cluster_enabled="yes")
+    expected = MemoryNode()
     writes: list[list[str | bytes]] = []
     for prefix in (b"{all}", b"{some}in", b"{some}out", b"{none}"):
         batch: list[list[str | bytes]] = [
@@ -101,7 +103,8 @@ def test_partial_snapshot_has_exactly_the_old_values_of_selected_keys(
             expected.send(*batch)
         writes += [*batch, ["SET", prefix + b"new", "x"]]
     keys = [b"{some}in" + name for name in (b"text", b"large", b"new", b"number", b"hash")]
-    snapshots, selection = node.machine.snapshots, {key_slot(b"all"): None, key_slot(b"some"): keys}
+    snapshots = node.machine.snapshots
+    selection = {key_slot(b"all"): None, key_slot(b"some"): keys}
     snapshot = snapshots.start_snapshot(RdbLayout(RdbMetadata()), tuple, selection=selection)
     for _ in range(step_count):
         snapshot.step()
@@ -153,7 +156,8 @@ def test_transactions_and_scripts_wait_for_snapshot_of_declared_keys(
     library = f"#!lua name=a\nredis.register_function('pop', function(KEYS) {_LPOP_SCRIPT} end)"
     node.call("FUNCTION", "LOAD", library)
     node.send(["RPUSH", "large", *_ELEMENTS], ["COPY", "large", "large", "DB", 1])
-    before, writer = data_digest(node.machine.keyspace), node.connect()
+    before = data_digest(node.machine.keyspace)
+    writer = node.connect()
     snapshot = start_snapshot(node)
     assert len(writer.send(*requests)) == len(requests) - 1
     assert node.call("LLEN", "large") == len(_ELEMENTS)
@@ -166,7 +170,8 @@ def test_transactions_and_scripts_wait_for_snapshot_of_declared_keys(
 
 def _waiting_transaction(node: MemoryNode) -> tuple[Snapshot, MemoryClient]:
     node.send(["RPUSH", "large", *_ELEMENTS], ["SET", "watched", 1])
-    snapshot, writer = start_snapshot(node), node.connect()
+    snapshot = start_snapshot(node)
+    writer = node.connect()
     replies = writer.send(["WATCH", "watched"], ["MULTI"], ["LPOP", "large"], ["EXEC"])
     assert len(replies) == 3
     return snapshot, writer
@@ -223,7 +228,8 @@ def test_aof_rewrite_emits_large_value_in_small_chunks(node: MemoryNode, name: s
     node.call("EXPIRE", "k", 1000)
     chunks = [*encode_dataset_as_commands(node.machine.keyspace, chunk_bytes=1)]
     assert max(map(len, chunks)) < 100_000
-    other, reader = MemoryNode(), AofReader()
+    other = MemoryNode()
+    reader = AofReader()
     for chunk in chunks:
         other.send(*reader.feed(chunk))
     while commands := reader.finish():
@@ -332,7 +338,8 @@ def test_spool_keeps_block_in_memory_and_in_order_if_spill_fails() -> None:
     def spill(block: bytes) -> Callable[[], bytes] | None:
         return (lambda: block) if next(answers) else None
 
-    spool, blocks = Spool(spill, 0), [bytes([number]) * 70_000 for number in range(3)]
+    spool = Spool(spill, 0)
+    blocks = [bytes([number]) * 70_000 for number in range(3)]
     for block in blocks:
         spool.add(block)
     assert spool.memory_bytes == 70_000

@@ -140,7 +140,8 @@ def test_exec_with_queued_write_is_rejected_after_aof_error() -> None:
     node, _ = node_with_recorded_saves()
     state = node.machine.persistence
     node.send(("MULTI",), ("SET", "a", "b"))
-    state.aof_state, state.aof_write_error = AofState.ON, "No space left on device"
+    state.aof_state = AofState.ON
+    state.aof_write_error = "No space left on device"
     state.update_write_rejection()
     assert str(node.call("EXEC")).startswith(("MISCONF", "EXECABORT"))
     node.call("DISCARD")
@@ -191,7 +192,8 @@ def test_automatic_aof_rewrite_backs_off_after_repeated_failures() -> None:
         (None, "BGSAVE SCHEDULE", "Background saving started"),
         (None, "BGSAVE LATER", Failure("ERR syntax error")),
         (
-            *(None, "BGSAVE CANCEL"),
+            None,
+            "BGSAVE CANCEL",
             Failure("ERR Background saving is currently not in progress or scheduled"),
         ),
         (BackgroundSaveKind.SNAPSHOT, "BGSAVE CANCEL", "Background saving cancelled"),
@@ -294,7 +296,8 @@ def test_flushall_saves_immediately_if_save_points_are_set(points: str, saves: i
 def test_initial_aof_rewrite_is_retried_with_backoff_until_it_starts() -> None:
     node, started = node_with_recorded_saves(save='""')
     state = node.machine.persistence
-    state.aof_state, state.rewrite_stats.is_scheduled = AofState.WAITS_FOR_REWRITE, True
+    state.aof_state = AofState.WAITS_FOR_REWRITE
+    state.rewrite_stats.is_scheduled = True
     tries: list[str] = []
 
     def fail() -> bool:
@@ -302,7 +305,8 @@ def test_initial_aof_rewrite_is_retried_with_backoff_until_it_starts() -> None:
         state.rewrite_stats.record_failure()
         return False
 
-    rewrite, node.files.start_rewrite = node.files.start_rewrite, fail
+    rewrite = node.files.start_rewrite
+    node.files.start_rewrite = fail
     for _ in range(20):
         node.advance(100)
         node.tick()

@@ -21,7 +21,8 @@ from clustrio.slots.history import UNFINISHED_BRANCH_OFFSET, BranchTip, History
 from ...support.clustered_node import node_serving_slots
 from ...support.histories import LONGEST_RECORD
 
-BRANCH_X, BRANCH_Y = "a" * 16, "b" * 16
+BRANCH_X = "a" * 16
+BRANCH_Y = "b" * 16
 RECORD = HistoryRecord("c" * 40, 100, (BranchTip(3, 1, UNFINISHED_BRANCH_OFFSET, BRANCH_X),))
 ENCODED_SET_COMMAND = encode_command((b"SET", b"key", b"value"))
 MALFORMED_RECORDS = [
@@ -44,7 +45,9 @@ MALFORMED_RECORDS = [
 
 def load_aof(chunks: Iterable[bytes]) -> tuple[HistoryReader, int]:
     """Read an AOF as the loader does. Also return its number of commands."""
-    history, reader, count = HistoryReader(), AofReader(), 0
+    history = HistoryReader()
+    reader = AofReader()
+    count = 0
     for chunk in chunks:
         count += len(reader.feed(chunk))
         history.on_aof_entries(reader.last_parsed_entries)
@@ -56,7 +59,8 @@ def load_aof(chunks: Iterable[bytes]) -> tuple[HistoryReader, int]:
 
 def read_history(*parts: bytes) -> tuple[History, bool]:
     """Return an AOF's history, and whether the file has more writes. Chunks must not matter."""
-    whole, in_parts = load_aof([b"".join(parts)])[0], load_aof(parts)[0]
+    whole = load_aof([b"".join(parts)])[0]
+    in_parts = load_aof(parts)[0]
     assert vars(whole) == vars(in_parts)
     return whole.record.history_to_last_write, whole.command_bytes_after_record > 0
 
@@ -78,7 +82,8 @@ def test_longest_history_record_fits_aof_annotation_line_limit() -> None:
 @pytest.mark.parametrize("has_backlog", [False, True])
 def test_history_of_truncated_aof_neither_claims_nor_hides_writes(has_backlog: bool) -> None:
     node = node_serving_slots([key_slot(b"k")])
-    replication, buffer = node.machine.replication, AofBuffer(node.machine.clock)
+    replication = node.machine.replication
+    buffer = AofBuffer(node.machine.clock)
     buffer.enable_history_recording(replication.history_record)
     buffer.writes_timestamps = True
     node.machine.keyspace.effects.add_consumer(buffer)
@@ -210,7 +215,8 @@ def test_malformed_history_record_yields_empty_history(text: bytes) -> None:
 
 
 def test_rdb_without_history_derives_it_from_replication_id() -> None:
-    reader, aux_fields = HistoryReader(), {b"repl-id": b"b" * 40, b"repl-offset": b"114"}
+    reader = HistoryReader()
+    aux_fields = {b"repl-id": b"b" * 40, b"repl-offset": b"114"}
     reader.on_snapshot(aux_fields)
     assert (reader.record.history_to_last_write, reader.has_stored_history) == (
         (BranchTip(0, 0, 114, BRANCH_Y),),

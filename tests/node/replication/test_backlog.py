@@ -59,7 +59,9 @@ def test_backlog_keeps_only_tail_of_oversized_chunk() -> None:
     assert b"".join(backlog.chunks_since(backlog.first_offset)) == b"b" * 10 + b"c" * 90
 
 
-CURRENT_REPLID, PREVIOUS_REPLID, UNRELATED_REPLID = b"a" * 40, b"b" * 40, b"c" * 40
+CURRENT_REPLID = b"a" * 40
+PREVIOUS_REPLID = b"b" * 40
+UNRELATED_REPLID = b"c" * 40
 
 
 @pytest.mark.parametrize(

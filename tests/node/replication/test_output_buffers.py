@@ -71,7 +71,8 @@ def test_stream_for_stalled_replica_is_spilled_out_of_memory() -> None:
     node.machine.snapshots.set_spill_function(lambda block: lambda: block)
     replication = node.machine.replication
     client, peer = attach_replica(node)
-    start_offset, sent = replication.offset, b""
+    start_offset = replication.offset
+    sent = b""
     for number in range(100):
         node.call("SET", "key", f"<{number}>".ljust(100_000))
         sent += take_outbox_bytes(client)
@@ -135,13 +136,15 @@ def test_backlog_grows_with_node_unless_its_size_is_set(
 def test_replica_that_missed_megabytes_resumes_in_small_steps(node: MemoryNode) -> None:
     replication = node.machine.replication
     node.machine.clients.disconnect(attach_replica(node)[0].session)
-    start_offset, client = replication.offset, node.connect()
+    start_offset = replication.offset
+    client = node.connect()
     for number in range(40):
         node.call("SET", "key", f"<{number}>".ljust(100_000 if number else 5_000_000))
     reply = client.send_undecoded(("PSYNC", replication.ids.replid, start_offset + 1))
     assert reply + take_outbox_bytes(client) == b"+CONTINUE\r\n"
     node.call("SET", "key", "<40>")
-    (peer,), steps = replication.replicas, []
+    (peer,) = replication.replicas
+    steps = []
     while peer.has_spooled_stream:
         peer.send_spooled_chunks()
         steps.append(take_outbox_bytes(client))

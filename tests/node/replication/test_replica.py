@@ -62,10 +62,8 @@ def test_only_durable_replica_continues_handshake_after_misconf() -> None:
             return (b"attach",)
 
     refusal = b"-MISCONF Redis is configured to save RDB snapshots"
-    ordinary, durable = (
-        new_handshake(resume_point=None),
-        new_handshake(resume_point=None, member=Member()),
-    )
+    ordinary = new_handshake(resume_point=None)
+    durable = new_handshake(resume_point=None, member=Member())
     ordinary.build_first_command()
     durable.build_first_command()
     with pytest.raises(LinkError, match="MISCONF"):

@@ -34,7 +34,8 @@ def advance_and_tick(node: MemoryNode, milliseconds: int) -> None:
 def test_shutdown_waits_until_replica_catches_up() -> None:
     node, replica, exit_codes = primary_with_lagging_replica()
     offset = node.machine.replication.offset
-    operator, writer = node.connect(), node.connect()
+    operator = node.connect()
+    writer = node.connect()
     assert operator.send_undecoded(("SHUTDOWN",)) == b""
     assert writer.send_undecoded(("SET", "k", "w")) == b""
     assert node.call("GET", "k") == b"v"
@@ -78,7 +79,8 @@ def test_shutdown_is_immediate_with_now_zero_timeout_or_synced_replica() -> None
 def test_shutdown_abort_cancels_shutdown_and_resumes_writes() -> None:
     node, _, exit_codes = primary_with_lagging_replica()
     assert node.call("SHUTDOWN", "ABORT") == "ERR No shutdown in progress."
-    operator, writer = node.connect(), node.connect()
+    operator = node.connect()
+    writer = node.connect()
     operator.send_undecoded(("SHUTDOWN",))
     writer.send_undecoded(("SET", "k", "w"))
     assert node.call("SHUTDOWN", "ABORT") == "OK"
@@ -114,8 +116,11 @@ class _FakeShard:
     """
 
     def __init__(self) -> None:
-        self.is_serving, self.has_replica, self.candidate_count = True, True, 0
-        self.is_stopping, self.is_awaited = False, False
+        self.is_serving = True
+        self.has_replica = True
+        self.candidate_count = 0
+        self.is_stopping = False
+        self.is_awaited = False
 
     def owns_slots(self) -> bool:
         return self.is_serving
@@ -137,7 +142,8 @@ def test_shutdown_failover_hands_over_to_replica_before_exit(next_tick_ms: int) 
     shard = _FakeShard()
     node.machine.parts[Shutdown].set_cluster_hooks(shard)
     offset = node.machine.replication.offset
-    operator, writer = node.connect(), node.connect()
+    operator = node.connect()
+    writer = node.connect()
     operator.send_undecoded(("SHUTDOWN", "FAILOVER"))
     writer.send_undecoded(("SET", "k", "w"))
     advance_and_tick(node, 100)
@@ -163,7 +169,8 @@ def test_shutdown_of_durable_replica_waits_briefly_for_primary_consent() -> None
     node, _, exit_codes = primary_with_lagging_replica()
     node.machine.replication.replicate_from("127.0.0.1", 1)
     shard = _FakeShard()
-    shard.is_serving, shard.is_awaited = False, True
+    shard.is_serving = False
+    shard.is_awaited = True
     node.machine.parts[Shutdown].set_cluster_hooks(shard)
     node.connect().send_undecoded(("SHUTDOWN",))
     # A pause would hold back the stream, which the primary still needs to have acknowledged.

@@ -302,7 +302,8 @@ def test_replica_pings_continue_after_system_clock_goes_back() -> None:
 def test_replica_pings_continue_during_client_pause_but_not_failover() -> None:
     node = MemoryNode(repl_ping_replica_period=1)
     attach_replica(node)
-    pause, replication = node.machine.parts[RequestHolds], node.machine.replication
+    pause = node.machine.parts[RequestHolds]
+    replication = node.machine.replication
 
     def has_pinged() -> bool:
         before = replication.offset

@@ -46,7 +46,8 @@ def test_wait_only_covers_clients_own_last_write(
     if not is_observed:
         node.set_effect_recording(False)
     client, _ = attach_replica(node)
-    writer, other = node.connect(), node.connect()
+    writer = node.connect()
+    other = node.connect()
     writer.send(*write)
     offset = node.machine.replication.offset
     assert writer.session.last_write_offset == offset > 0
@@ -71,7 +72,8 @@ def test_waitaof_waits_for_local_and_replica_fsync(node: MemoryNode) -> None:
     assert node.call("WAITAOF", 2, 0, 0) == "ERR value is out of range, must be between 0 and 1"
     assert node.call("WAITAOF", 1, 0, 0).startswith("ERR WAITAOF cannot be used when numlocal")
     state = node.machine.persistence
-    state.aof_state, node.files.aof_total_appended_bytes = AofState.ON, lambda: 100
+    state.aof_state = AofState.ON
+    node.files.aof_total_appended_bytes = lambda: 100
     writer = node.connect()
     writer.call("SET", "k", "v")
     offset = node.machine.replication.offset

@@ -102,7 +102,8 @@ def test_aof_buffer_is_bounded_while_fsync_is_stalled(
     monkeypatch.setattr(aof_files, "AOF_BUFFER_MAX_BYTES", 10_000)
     monkeypatch.setattr(aof_files, "_SYNC_EVERY_S", 0)
     monkeypatch.setattr(AofWritePostponer, "should_postpone", lambda *_: True)
-    writer, state = clients[0], plane.machine.persistence
+    writer = clients[0]
+    state = plane.machine.persistence
     assert send_and_run_pass(plane, writer, f"CONFIG SET appendfsync {policy}") == OK
     received = b""
     for _ in range(50):

@@ -23,7 +23,8 @@ def test_noncritical_nodes_conf_save_is_retried_until_disk_has_space(tmp_path: P
     node = node_serving_slots([1])
     assert node.machine.cluster is not None
     stored = node.machine.cluster.core.to_stored_cluster()
-    path, log = tmp_path / "nodes.conf", tmp_path / "log"
+    path = tmp_path / "nodes.conf"
+    log = tmp_path / "log"
     file = NodesFile(str(path), FaultyDisk(1, "ENOSPC", times=3))
     bus = Bus(node.machine, RedisLog(str(log)), file)
 
@@ -50,7 +51,8 @@ def test_noncritical_nodes_conf_save_is_retried_until_disk_has_space(tmp_path: P
 
 async def test_bus_flush_sends_in_order_regardless_of_writer_task_state(tmp_path: Path) -> None:
     file = NodesFile(str(tmp_path / "nodes.conf"))
-    bus, link = Bus(node_serving_slots([1]).machine, RedisLog(""), file), BusLink(1, "127.0.0.1")
+    bus = Bus(node_serving_slots([1]).machine, RedisLog(""), file)
+    link = BusLink(1, "127.0.0.1")
     file.close()
     bus._links[1] = link
     ours, theirs = sockets.open_pair()

@@ -69,9 +69,9 @@ BZPOPMIN none sorted:1 1
 BZPOPMAX sorted:2 sorted:1 1
 BZMPOP 1 2 sorted:1 result MIN COUNT 9"""
 KEYS = (
-    *("set:1", "set:2", "sorted:1", "sorted:2", "list:1", "list:2", "text:1", "text:2"),
-    *("result", "near", "bits", "copy"),
-)
+    "set:1", "set:2", "sorted:1", "sorted:2", "list:1", "list:2", "text:1", "text:2",
+    "result", "near", "bits", "copy",
+)  # fmt: skip
 
 
 class ThreeShards:
@@ -117,7 +117,8 @@ class ThreeShards:
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_cross_slot_commands_match_single_node_replies_and_data(protocol: int) -> None:
-    one, several = MemoryNode(enable_debug_command="yes"), ThreeShards()
+    one = MemoryNode(enable_debug_command="yes")
+    several = ThreeShards()
     one.session.use_protocol(protocol)
     for line in SETUP_COMMANDS.splitlines():
         args = line.split()
@@ -129,10 +130,12 @@ def test_cross_slot_commands_match_single_node_replies_and_data(protocol: int) -
             one.tick()
             expected_bytes = b"".join(one.session.outbox)
             one.session.outbox.clear()
-        reply, (expected,) = several.call(line, protocol), decode_replies(expected_bytes)
+        reply = several.call(line, protocol)
+        (expected,) = decode_replies(expected_bytes)
         if line.startswith("S") and isinstance(expected, list):
             # Sets have no order.
-            reply, expected = sorted(reply), sorted(expected)
+            reply = sorted(reply)
+            expected = sorted(expected)
         assert reply == expected, line
         for key in KEYS:
             node = several.owner(key)

@@ -175,10 +175,13 @@ async def assert_bug_closes_only_connection(
 def test_bug_on_http_or_tls_port_closes_only_that_connection(
     tmp_path: Path, place: type, name: str
 ) -> None:
-    reserved, certificates = reserve_port(), Certificates(tmp_path)
-    directive, request = "tls-port", make_client_hello(certificates.client_context())
+    reserved = reserve_port()
+    certificates = Certificates(tmp_path)
+    directive = "tls-port"
+    request = make_client_hello(certificates.client_context())
     if place is HttpConnection:
-        directive, request = "http-port", b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        directive = "http-port"
+        request = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n"
     config = Config()
     own = "port 0\nbind 127.0.0.1\nsave ''"
     config.load("\n".join((own, f"{directive} {reserved.port}", *certificates.lines())))

@@ -205,7 +205,8 @@ def test_client_over_maxmemory_clients_is_evicted_before_next_tick(
 def test_soft_output_limit_disconnects_client_without_further_traffic(
     plane: DataPlane, clients: list[SocketPairClient]
 ) -> None:
-    machine, client = plane.machine, clients[0]
+    machine = plane.machine
+    client = clients[0]
     machine.config.set([("client-output-buffer-limit", "normal 0 100 2")])
     machine.keyspace.database(0).set(b"long", b"x" * (8 << 20))
     client.send(b"GET long\r\n")
@@ -259,7 +260,8 @@ def make_ping_busy(plane: DataPlane, session: Session) -> EventLog:
     def ping(caller: Session, args: list[bytes]) -> bytes:
         if caller is session:
             events.append("begin")
-            on_begin, events.on_begin = events.on_begin, list
+            on_begin = events.on_begin
+            events.on_begin = list
             on_begin()
             plane.serve_during_long_command(session)
             events.append("end")
@@ -423,7 +425,9 @@ def test_many_clients_in_one_pass_each_get_their_own_replies() -> None:
 def test_writes_waiting_for_snapshot_run_even_if_client_disconnects(
     plane: DataPlane, clients: list[SocketPairClient], takes_replies: bool
 ) -> None:
-    machine, client, keys = plane.machine, clients[0], [b"a", b"b", b"c"]
+    machine = plane.machine
+    client = clients[0]
+    keys = [b"a", b"b", b"c"]
     fill = "for i = 1, 200 do redis.call('RPUSH', KEYS[1], string.rep('x', 1000)) end"
     session = machine.connect_client("test:0", "test:0")
     for key in keys:

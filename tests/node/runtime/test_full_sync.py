@@ -25,7 +25,8 @@ async def server_with_stalled_full_sync(tmp_path: Path) -> AsyncIterator[Server]
         for number in range(8):
             database.set(b"%d" % number, b"x" * (1 << 20))
         await replica.send_all(PSYNC)
-        peers, state = server.machine.replication.replicas, server.machine.persistence
+        peers = server.machine.replication.replicas
+        state = server.machine.persistence
         await wait_until(lambda: bool(peers) and peers[0].session.transport.unsent_bytes > 1 << 20)
         assert state.is_saving
         yield server

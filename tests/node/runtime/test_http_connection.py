@@ -272,7 +272,8 @@ def test_http_get_fast_path_in_core_matches_python_responses(more: bytes) -> Non
     key.
     """
     node = node_without_effect_recording()
-    client, plane = FakeHttpClient(node), DataPlane(node.machine)
+    client = FakeHttpClient(node)
+    plane = DataPlane(node.machine)
     plane.run_one_pass([])  # This sets the clock.
     node.call("MSET", "text", 'a "b"', "a/b.c:d-e_f", "v", "bytes", b"\xff")
     node.call("SET", "volatile", "v", "PX", 5500)
@@ -314,7 +315,8 @@ def test_body_of_first_http_request_counts_toward_maxmemory_clients(client: Fake
 def test_last_response_to_unauthenticated_client_has_connection_close(at_once: int) -> None:
     node = MemoryNode()
     node.call("CONFIG", "SET", "requirepass", "secret")
-    client, received = FakeHttpClient(node), b""
+    client = FakeHttpClient(node)
+    received = b""
     while len(received) <= 64 << 10:
         assert b"Connection: close" not in received
         received += client.send(b"GET /live HTTP/1.1\r\nHost: h\r\n\r\n" * at_once)

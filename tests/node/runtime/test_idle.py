@@ -91,7 +91,8 @@ def test_busy_client_does_not_starve_trio_tasks(plane: DataPlane) -> None:
 def test_long_passes_and_a_task_with_many_steps_do_not_starve_each_other(
     plane: DataPlane, monkeypatch: pytest.MonkeyPatch, step_s: int, expected_passes: range
 ) -> None:
-    pass_count = task_s = 0
+    pass_count = 0
+    task_s = 0
     monkeypatch.setattr(
         clocks, "monotonic_ns", lambda: monotonic_ns() + (pass_count + task_s) * 10**9
     )
@@ -182,7 +183,8 @@ def test_chore_that_is_not_due_still_runs_when_no_clients_are_active(
     plane: DataPlane, has_idle_clock: bool, urgent_count: int
 ) -> None:
     plane.scheduler.urgent_task_count = urgent_count
-    remaining, is_done = [0], [trio.Event()]
+    remaining = [0]
+    is_done = [trio.Event()]
 
     def step(is_time_up: Callable[[], bool]) -> bool:
         remaining[0] -= 1
@@ -198,7 +200,8 @@ def test_chore_that_is_not_due_still_runs_when_no_clients_are_active(
             nursery.start_soon(plane.run)
             for _ in range(3):
                 await trio.to_thread.run_sync(tuple)  # The loop has nothing to do meanwhile.
-                remaining[0], is_done[0] = 300, trio.Event()
+                remaining[0] = 300
+                is_done[0] = trio.Event()
                 chore.wake()
                 with trio.fail_after(GENEROUS_TIMEOUT_S):
                     await is_done[0].wait()

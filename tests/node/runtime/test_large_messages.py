@@ -57,7 +57,8 @@ def _serve(plane: DataPlane, *requests: tuple[SocketPairClient, bytes]) -> None:
     for client, data in requests:
         assert client.socket.send(data) == len(data)
     events = [(client.session.descriptor, READABLE) for client, _ in requests]
-    plane.epoll_fd, plane.poll = -1, lambda _: events
+    plane.epoll_fd = -1
+    plane.poll = lambda _: events
     plane.serve_until(0)
     plane.poll = plane.poller.poll
 
@@ -73,7 +74,8 @@ def _drain(plane: DataPlane, client: SocketPairClient) -> bytes:
 
 def _on_ping(plane: DataPlane, probe: Callable[[], bytes]) -> list[bytes]:
     """Call `probe` during each PING, and return the list of its results."""
-    command, seen = plane.machine.gate.commands_by_original_name[b"PING"], list[bytes]()
+    command = plane.machine.gate.commands_by_original_name[b"PING"]
+    seen = list[bytes]()
 
     def ping(session: Session, args: list[bytes]) -> bytes:
         seen.append(probe())
@@ -108,7 +110,8 @@ def test_large_request_is_read_in_one_event_loop_pass(
 def test_request_ending_near_read_buffer_boundary_is_parsed(
     plane: DataPlane, clients: list[SocketPairClient], read_bytes: int, excess: int
 ) -> None:
-    client, size = clients[0], read_bytes + excess
+    client = clients[0]
+    size = read_bytes + excess
     value = (_VALUE * 3)[: 2 * size - len(_request("SET", "key", bytes(size)))]
     request = _request("SET", "key", value)
     assert len(request) == size
@@ -122,14 +125,16 @@ def test_python_only_runs_requests_of_long_pipeline_that_span_two_reads(
     plane: DataPlane, clients: list[SocketPairClient]
 ) -> None:
     command = plane.machine.gate.commands_by_original_name[b"INCR"]
-    original, python_calls = command.function, list[list[bytes]]()
+    original = command.function
+    python_calls = list[list[bytes]]()
 
     def incr(session: Session, args: list[bytes]) -> bytes:
         python_calls.append(args)
         return original(session, args)
 
     command.function = incr
-    pipeline, output = _request("INCR", "counter") * 2000, b""
+    pipeline = _request("INCR", "counter") * 2000
+    output = b""
     starts = range(0, len(pipeline), 10_000)
     for start in starts:
         _serve(plane, (clients[0], pipeline[start : start + 10_000]))
@@ -226,7 +231,8 @@ def test_push_message_is_sent_after_rest_of_large_reply(
 def test_output_buffer_is_freed_after_huge_reply(
     plane: DataPlane, clients: list[SocketPairClient]
 ) -> None:
-    loop, value = plane.machine.request_loop, _VALUE * 20
+    loop = plane.machine.request_loop
+    value = _VALUE * 20
     plane.machine.keyspace.database(0).set(b"huge", value)
     empty_bytes = sys.getsizeof(loop)
     _serve(plane, (clients[0], _request("GET", "large")))
@@ -254,7 +260,8 @@ def test_half_closed_client_gets_all_replies(
 def test_half_closed_client_gets_held_replies(
     plane: DataPlane, clients: list[SocketPairClient]
 ) -> None:
-    client, log = clients[0], _enable_reply_holding(plane)
+    client = clients[0]
+    log = _enable_reply_holding(plane)
     client.send(_request("SET", "key", "v"))
     client.socket.shutdown(socket.SHUT_WR)
     assert _drain(plane, client) == b""

@@ -131,7 +131,8 @@ async def test_config_set_port_is_rejected_on_cluster_node(tmp_path: Path) -> No
 
 
 def test_cluster_node_reserves_extra_file_descriptors_for_bus() -> None:
-    alone, clustered = MemoryNode(), node_serving_slots([0])
+    alone = MemoryNode()
+    clustered = node_serving_slots([0])
     assert reserved_descriptors(alone.machine) == RESERVED_DESCRIPTORS
     assert (
         reserved_descriptors(clustered.machine) == RESERVED_DESCRIPTORS + UNIDENTIFIED_LINKS_MAX + 2

@@ -218,7 +218,8 @@ async def test_aof_flush_hook_runs_after_replication_stream_is_applied(
 
 
 async def test_client_pause_defers_applying_replication_stream(replica: ReplicaWithLink) -> None:
-    node, replication = replica.node, replica.machine.replication
+    node = replica.node
+    replication = replica.machine.replication
     applier = StreamApplier(replica.plane, replica.session)
     node.call("CLIENT", "PAUSE", 1000, "WRITE")
     data = encode_command([b"SET", b"k", b"v"])
@@ -245,10 +246,12 @@ def _start_snapshot_of_large_list(replica: ReplicaWithLink, applier: StreamAppli
 async def test_replication_stream_waits_for_snapshot_to_save_large_value(
     replica: ReplicaWithLink, lines: list[str]
 ) -> None:
-    node, replication = replica.node, replica.machine.replication
+    node = replica.node
+    replication = replica.machine.replication
     applier = StreamApplier(replica.plane, replica.session)
     snapshot = _start_snapshot_of_large_list(replica, applier)
-    start, first = replication.offset, _encode_commands("SET before 1")
+    start = replication.offset
+    first = _encode_commands("SET before 1")
     chunks = [first + _encode_commands(*lines), *[_encode_commands(*["INCR after"] * 1000)] * 20]
 
     async def acknowledge() -> None:
@@ -307,7 +310,8 @@ def random_requests(rng: Random) -> list[list[bytes]]:
 def test_replication_stream_split_anywhere_yields_same_data(
     seed: int, replica: ReplicaWithLink
 ) -> None:
-    rng, source = Random(seed), MemoryNode()
+    rng = Random(seed)
+    source = MemoryNode()
     applier = StreamApplier(replica.plane, replica.session)
     sent = 0
     for _ in range(100):
@@ -351,12 +355,11 @@ def test_large_write_is_not_copied_or_parsed_again_after_each_read(
 
 
 def test_large_command_is_applied_once_after_waiting_for_snapshot(replica: ReplicaWithLink) -> None:
-    applier, replication = (
-        StreamApplier(replica.plane, replica.session),
-        replica.machine.replication,
-    )
+    applier = StreamApplier(replica.plane, replica.session)
+    replication = replica.machine.replication
     _start_snapshot_of_large_list(replica, applier)
-    start, stream = replication.offset, encode_command([b"RPUSH", b"large", bytes(200_000)])
+    start = replication.offset
+    stream = encode_command([b"RPUSH", b"large", bytes(200_000)])
     _apply_in_reads(applier, stream)
     assert (replica.node.call("LLEN", "large"), replication.offset) == (3000, start)
     applier.apply_remaining_input()
@@ -368,7 +371,8 @@ def test_large_command_is_applied_once_after_waiting_for_snapshot(replica: Repli
 def test_compression_delays_durable_replica_only_by_fraction_of_timeout(
     replica: ReplicaWithLink, monkeypatch: pytest.MonkeyPatch, is_member: bool, expected_ms: int
 ) -> None:
-    applier, size_bytes = StreamApplier(replica.plane, replica.session), 32 * 1024
+    applier = StreamApplier(replica.plane, replica.session)
+    size_bytes = 32 * 1024
     applier.apply(encode_command([b"SET", b"a", bytes(2000)]))
     replica.node.call("CONFIG", "SET", "maxmemory", 1000, "cluster-node-timeout", 800)
     assert applier.compression_pause_ms(size_bytes) == 0

@@ -21,7 +21,8 @@ from clustrio.node.runtime.system.reloading import CredentialReloader
 
 from ...support.memory_node import MemoryNode
 
-OLD_SECRET, NEW_SECRET = "the-secret-of-yesterday", "the-secret-of-today"
+OLD_SECRET = "the-secret-of-yesterday"
+NEW_SECRET = "the-secret-of-today"
 ADMIN_ACL_LINE = "user default on >admin ~* &* +@all\n"
 
 
@@ -150,7 +151,8 @@ def test_optional_password_file_may_be_missing_or_empty() -> None:
 def test_acl_file_reload_disconnects_only_clients_of_deleted_users() -> None:
     write_files(users=ADMIN_ACL_LINE + "user a on >1 ~* +@all\nuser b on >2 +@all")
     node = ManuallyPolledNode(aclfile="users")
-    staying, leaving = node.connect(), node.connect()
+    staying = node.connect()
+    leaving = node.connect()
     staying.call("AUTH", "a", "1")
     leaving.call("AUTH", "b", "2")
     node.poll(users=ADMIN_ACL_LINE + "user a on password-file=late ~* +get")
@@ -202,7 +204,10 @@ def test_acl_save_keeps_password_file_paths_and_hides_secrets() -> None:
     )
     assert node.call("ACL", "LIST") == Path("users").read_bytes().splitlines()
     assert node.call("ACL", "GETUSER", "a")[2:6] == [
-        *(b"passwords", [], b"password-files", [b"secret"])
+        b"passwords",
+        [],
+        b"password-files",
+        [b"secret"],
     ]
     assert OLD_SECRET not in str(node.call("CONFIG", "GET", "*", "cluster-secret"))
     assert OLD_SECRET not in node.machine.config.rewrite(
@@ -277,7 +282,8 @@ def test_tls_reload_is_retried_until_certificate_and_key_match() -> None:
     files = TlsFiles(node.machine.config, records)
     files.load()
     node.reloaders.append(CredentialReloader(files, node.machine, lambda: None))
-    contexts, certificates = files.contexts, records.certificates
+    contexts = files.contexts
+    certificates = records.certificates
     new.cert_chain_pems[0].write_to_path("crt")
     node.poll()
     assert node.reloads["tls"].current_error
@@ -318,7 +324,8 @@ async def test_hung_secret_file_read_is_reported_without_blocking_event_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(reloading, "READ_TIMEOUT_S", 0)
-    machine, is_mounted = MemoryNode().machine, threading.Event()
+    machine = MemoryNode().machine
+    is_mounted = threading.Event()
     contents = iter(lambda: NEW_SECRET if is_mounted.wait(120) else OLD_SECRET, "")
     reloader = CredentialReloader(
         ScriptedSecretFile(machine.config, contents), machine, lambda: None

@@ -143,7 +143,8 @@ async def test_replica_finishes_loading_rdb_even_if_primary_dies_or_changes(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(replica_link, "_KEEPALIVE_INTERVAL_S", 0.0)
     primary = FakePrimary(primary_snapshot())
-    progress, seen = LoadingState.add_loaded_bytes, []
+    progress = LoadingState.add_loaded_bytes
+    seen = []
 
     def watched(loading: LoadingState, count_bytes: int) -> None:
         progress(loading, count_bytes)
@@ -179,7 +180,8 @@ async def test_small_full_sync_causes_no_loading_errors_for_clients(
     monkeypatch.setattr(
         "clustrio.node.runtime.replication.full_sync_receiver._FREE_OLD_DATA_SLICE_S", 60
     )
-    primary, disk = FakePrimary(primary_snapshot(5)), SlowDisk()
+    primary = FakePrimary(primary_snapshot(5))
+    disk = SlowDisk()
     async with new_replica(primary, tmp_path, disk), await connect(tmp_path) as client:
         replies = []
         while b":5\r\n" not in replies:
@@ -195,7 +197,8 @@ async def test_replica_promoted_before_loading_rdb_keeps_its_old_data(
 ) -> None:
     """Clients may write after the promotion, so loading the snapshot would lose their writes."""
     monkeypatch.chdir(tmp_path)
-    primary, disk = FakePrimary(primary_snapshot()), SlowDisk()
+    primary = FakePrimary(primary_snapshot())
+    disk = SlowDisk()
     async with new_replica(primary, tmp_path, disk):
         await wait_until(disk.fsync_started.is_set)
         async with await connect(tmp_path) as client:
@@ -348,7 +351,8 @@ async def test_paused_clients_resume_immediately_when_failover_aborts(
             peer = replication.get_or_create_replica(
                 server.machine.connect_client("127.0.0.1:1", "")
             )
-            peer.port, peer.state = port, ReplicaState.ONLINE
+            peer.port = port
+            peer.state = ReplicaState.ONLINE
             replication.replicas.append(peer)
             request = b"FAILOVER TO 127.0.0.1 %d\r\nSET key value\r\n" % port
             assert await send_and_receive(client, request, 5) == b"+OK\r\n"

@@ -90,7 +90,8 @@ async def test_migrate_sends_large_value_to_slow_target(tmp_path: Path, clock: M
 
 
 async def test_slot_link_times_out_only_when_target_stops_reading(clock: MockClock) -> None:
-    plane, data = DataPlane(MemoryNode().machine), b"x" * (4 << 20)
+    plane = DataPlane(MemoryNode().machine)
+    data = b"x" * (4 << 20)
     ours, theirs = map(trio.SocketStream, trio.socket.socketpair())
     async with ours, theirs:
         link = SlotLink(plane, ours, make_export_job())

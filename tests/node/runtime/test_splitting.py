@@ -122,7 +122,8 @@ def test_split_randomkey_returns_key_from_nonempty_node() -> None:
 
 
 def test_cluster_wide_scan_finishes_each_primary_in_turn() -> None:
-    cursor, visited = "0", []
+    cursor = "0"
+    visited = []
     node_cursors = iter([b"7", b"0", b"0", b"9", b"0"])
     while True:
         plan = split_line(f"SCAN {cursor} COUNT 5")
@@ -169,7 +170,11 @@ def test_forwarded_transaction_must_use_single_slot() -> None:
     (part,) = plan.parts
     assert part.slot == key_slot(b"a")
     assert [b" ".join(args) for args in part.commands] == [
-        *(b"MULTI", b"SET {a}1 x", b"TIME", b"GET {a}2", b"EXEC")
+        b"MULTI",
+        b"SET {a}1 x",
+        b"TIME",
+        b"GET {a}2",
+        b"EXEC",
     ]
     with pytest.raises(CommandError, match="CROSSSLOT"):
         split_transaction(requests, [b"b"])
@@ -182,9 +187,23 @@ def test_only_keyspace_and_script_commands_are_sent_to_all_nodes() -> None:
         spec.full_name for spec in walk_specs(declared_commands()) if applies_to_all_nodes(spec)
     }
     assert found == {
-        *("dbsize", "flushall", "flushdb", "keys", "randomkey", "scan", "wait", "waitaof"),
-        *("script|exists", "script|flush", "script|kill", "script|load", "memory|purge"),
-        *("function|delete", "function|flush", "function|kill", "function|load"),
+        "dbsize",
+        "flushall",
+        "flushdb",
+        "keys",
+        "randomkey",
+        "scan",
+        "wait",
+        "waitaof",
+        "script|exists",
+        "script|flush",
+        "script|kill",
+        "script|load",
+        "memory|purge",
+        "function|delete",
+        "function|flush",
+        "function|kill",
+        "function|load",
         "function|restore",
     }
     assert can_block(COMMANDS[b"BLPOP"].spec)

@@ -77,7 +77,8 @@ async def test_server_serves_tls_and_plaintext_clients(
     tmp_path: Path, certificates: Certificates, port: int, version: ssl.TLSVersion
 ) -> None:
     context = certificates.client_context(certificates.client)
-    context.minimum_version = context.maximum_version = version
+    context.minimum_version = version
+    context.maximum_version = version
     async with running_tls_server(tmp_path, certificates, port) as server:
         async with await connect(port, context) as stream:
             assert (
@@ -100,14 +101,16 @@ async def test_close_notify_that_arrives_with_a_request_closes_the_connection(
     last_request: bytes,
 ) -> None:
     context = certificates.client_context(certificates.client)
-    context.minimum_version = context.maximum_version = version
+    context.minimum_version = version
+    context.maximum_version = version
     async with (
         running_tls_server(tmp_path, certificates, port),
         await connect(port, context) as stream,
     ):
         assert isinstance(stream, trio.SSLStream)
         assert await send_and_receive(stream, b"PING\r\n", 7) == b"+PONG\r\n"
-        tls, transport = stream._ssl_object, stream.transport_stream
+        tls = stream._ssl_object
+        transport = stream.transport_stream
         tls.write(last_request)
         with contextlib.suppress(ssl.SSLWantReadError):
             tls.unwrap()
@@ -167,7 +170,8 @@ async def test_request_sent_with_last_tls_handshake_message_is_answered(
     tmp_path: Path, certificates: Certificates, port: int
 ) -> None:
     context = certificates.client_context(certificates.client)
-    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
     tls = context.wrap_bio(incoming, outgoing, server_hostname="127.0.0.1")
     async with running_tls_server(tmp_path, certificates, port):
         stream = await trio.open_tcp_stream("127.0.0.1", port)

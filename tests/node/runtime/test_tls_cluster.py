@@ -36,7 +36,8 @@ def options(tmp_path_factory: pytest.TempPathFactory) -> list[str]:
 
 
 def _tls_cluster_options(directory: Path) -> list[str]:
-    node, authority = str(directory / "node.pem"), str(directory / "ca.pem")
+    node = str(directory / "node.pem")
+    authority = str(directory / "ca.pem")
     args = ["--tls-cert-file", node, "--tls-key-file", node, "--tls-ca-cert-file", authority]
     return [*args, "--cluster-enabled", "yes", "--cluster-node-timeout", "1000"]
 
@@ -239,8 +240,10 @@ def test_burst_of_5000_tls_clients_all_log_in_without_failover(
     # The clients connect one by one, so each overflow of the backlog would stall all for a second.
     settings += ["--tcp-backlog", "4096", "--tls-replication", "yes"]
     with running_nodes(settings, *["yes"] * 4) as nodes:
-        port, clients = nodes[0][1].port, [client for _, _, client in nodes]
-        primary, replica = clients[0], clients[3]
+        port = nodes[0][1].port
+        clients = [client for _, _, client in nodes]
+        primary = clients[0]
+        replica = clients[3]
         for epoch, slots in enumerate([("0", "16381"), ("16382",) * 2, ("16383",) * 2]):
             clients[epoch].call("CLUSTER", "SET-CONFIG-EPOCH", str(epoch + 1))
             clients[epoch].call("CLUSTER", "ADDSLOTSRANGE", *slots)

@@ -118,7 +118,8 @@ def _measure_idle_and_flooded_p99(
     with RawClient("127.0.0.1", server.port if plain else port) as client:
         if not plain:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
             client.socket = context.wrap_socket(client.socket)
         quiet_ms = _p99_ms(client, server.pid)
         flood_sockets: list[socket.socket] = []

@@ -24,7 +24,8 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
 async def test_tls_http_serves_https_and_rejects_plaintext(
     tmp_path: Path, certificates: Certificates
 ) -> None:
-    http, tls = reserve_port(), reserve_port()
+    http = reserve_port()
+    tls = reserve_port()
     lines = (f"http-port {http.port}", "tls-http yes", "tls-auth-clients no")
     async with running_tls_server(tmp_path, certificates, tls.port, *lines):
         context = certificates.client_context()

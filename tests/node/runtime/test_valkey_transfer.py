@@ -63,7 +63,8 @@ def run_transfer(pair: MigrationPair, link: LinkLostAtGrant, steps: Iterator[Non
     fake = SimpleNamespace(
         machine=pair.a.machine, scheduler=scheduler, flush_woken_clients=do_nothing
     )
-    plane, clock = cast("DataPlane", fake), trio.testing.MockClock()
+    plane = cast("DataPlane", fake)
+    clock = trio.testing.MockClock()
     transfer = ValkeyTransfer(plane, pair.job, pair.export, cast("SlotLink", link))
 
     async def run_steps() -> None:
@@ -80,7 +81,8 @@ def run_transfer(pair: MigrationPair, link: LinkLostAtGrant, steps: Iterator[Non
 def test_source_polls_before_release_and_settles_release_before_grant(
     pair: MigrationPair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    link, cluster = LinkLostAtGrant(), pair.a.cluster
+    link = LinkLostAtGrant()
+    cluster = pair.a.cluster
 
     def wait_for_release(settlement: object) -> str | None:
         return "a replica" if cluster.core.state.slot_record.release else None
@@ -103,7 +105,8 @@ def test_source_polls_before_release_and_settles_release_before_grant(
 def test_link_loss_during_valkey_failover_grant_reclaims_slots_with_new_epoch(
     pair: MigrationPair,
 ) -> None:
-    link, state = LinkLostAtGrant(), pair.a.cluster.core.state
+    link = LinkLostAtGrant()
+    state = pair.a.cluster.core.state
     # The target may have received the grant, and taken the slots with the next epoch.
     target_epoch = state.current_epoch + 1
 

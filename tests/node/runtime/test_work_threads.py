@@ -17,7 +17,8 @@ class FakeDataPlane:
     """An event loop without clients."""
 
     def add_reader(self, descriptor: int, on_readable: Callable[[], None]) -> None:
-        self.descriptor, self.on_readable = descriptor, on_readable
+        self.descriptor = descriptor
+        self.on_readable = on_readable
 
     def remove_reader(self, descriptor: int) -> None:
         assert descriptor == self.descriptor
@@ -38,7 +39,8 @@ def pool() -> Iterator[tuple[FakeDataPlane, WorkerThreadPool]]:
 def test_thread_pool_delivers_results_and_exceptions_to_event_loop(
     pool: tuple[FakeDataPlane, WorkerThreadPool],
 ) -> None:
-    (plane, threads), seen = pool, list[Any]()
+    (plane, threads) = pool
+    seen = list[Any]()
     for job in (partial(int, "1"), partial(int, "x"), threading.get_ident):
         threads.submit(job, lambda result, failure: seen.append((result, type(failure))))
         plane.run_pass()
@@ -49,7 +51,8 @@ def test_thread_pool_delivers_results_and_exceptions_to_event_loop(
 def test_thread_pool_wakeup_does_not_block_if_result_was_already_consumed(
     pool: tuple[FakeDataPlane, WorkerThreadPool],
 ) -> None:
-    (plane, threads), seen = pool, list[Any]()
+    (plane, threads) = pool
+    seen = list[Any]()
     threads.submit(int, lambda *outcome: seen.append(outcome))
     plane.run_pass()
     assert not is_readable(plane.descriptor)
@@ -60,11 +63,9 @@ def test_thread_pool_wakeup_does_not_block_if_result_was_already_consumed(
 def test_thread_pool_runs_one_concurrent_job_per_thread(
     pool: tuple[FakeDataPlane, WorkerThreadPool],
 ) -> None:
-    (plane, threads), barrier, seen = (
-        pool,
-        threading.Barrier(2, timeout=GENEROUS_TIMEOUT_S),
-        set[Any](),
-    )
+    (plane, threads) = pool
+    barrier = threading.Barrier(2, timeout=GENEROUS_TIMEOUT_S)
+    seen = set[Any]()
 
     def meet() -> int:
         barrier.wait()
@@ -78,7 +79,9 @@ def test_thread_pool_runs_one_concurrent_job_per_thread(
 
 
 def test_thread_pool_discards_result_of_job_that_finishes_after_close() -> None:
-    has_started, is_closed, seen = threading.Event(), threading.Event(), list[Any]()
+    has_started = threading.Event()
+    is_closed = threading.Event()
+    seen = list[Any]()
 
     def work() -> None:
         seen.append(threading.current_thread())

@@ -57,8 +57,10 @@ class ScriptedNode:
             appendonly="yes" if "aof" in features else "no",
             cluster_enabled="yes" if "cluster" in features else "no",
         )
-        self.machine = machine = self.node.machine
-        self.plane, self.disk = DataPlane(machine), FillingDisk()
+        machine = self.node.machine
+        self.machine = machine
+        self.plane = DataPlane(machine)
+        self.disk = FillingDisk()
         persistence = ServerPersistence(machine, self.plane, RedisLog("log.txt"), self.disk)
         cluster = machine.enable_cluster_mode(SilentBus(), None) if "cluster" in features else None
         assert trio.run(persistence.load_at_start, lambda: None)
@@ -70,7 +72,8 @@ class ScriptedNode:
         machine.clock.set_cluster_tick_deadline(sys.maxsize)
         self.files = persistence.aof_files
         self.plane.open_write_through = persistence.open_write_through if writes_through else None
-        self.client, self.replica = SocketPairClient(self.plane), SocketPairClient(self.plane)
+        self.client = SocketPairClient(self.plane)
+        self.replica = SocketPairClient(self.plane)
         for each in (persistence, self.client.socket, self.replica.socket):
             stack.callback(each.close)
         stack.callback(self.plane.close_all)
@@ -106,7 +109,8 @@ class ScriptedNode:
 
     def run(self, passes: Iterable[str | bytes]) -> list[tuple[bytes, bytes, bytes]]:
         """Return the replies, the stream and the file after each pass. `|` separates requests."""
-        remaining, results = iter(passes), []
+        remaining = iter(passes)
+        results = []
         last_counters: list[object] = []
 
         def poll(_: float) -> list[tuple[int, int]]:
@@ -121,15 +125,18 @@ class ScriptedNode:
             self.send(requests if isinstance(requests, bytes) else encode_requests(requests))
             return self.plane.poller.poll(60)
 
-        self.plane.epoll_fd, self.plane.poll = -1, poll
-        loop, sessions = self.machine.request_loop, self.plane._sessions
+        self.plane.epoll_fd = -1
+        self.plane.poll = poll
+        loop = self.machine.request_loop
+        sessions = self.plane._sessions
         while work := loop.serve_until_python_needed(self.plane, sessions, sys.maxsize, 1.0):
             self.plane._finish_pass_in_python(*work)
             self.plane.must_return_to_scheduler = False
         return results[1:]
 
     def state(self) -> list[object]:
-        replication, persistence = self.machine.replication, self.machine.persistence
+        replication = self.machine.replication
+        persistence = self.machine.persistence
         backlog = replication.backlog
         return [
             backlog and b"".join(backlog.chunks_since(backlog.first_offset)),
@@ -186,7 +193,8 @@ def test_each_pass_has_same_replies_stream_and_file_as_normal_path(
     others += ["EVAL return(redis.call('INCR',KEYS[1])) 1 n", "SPUBLISH c m"]
     passes = ["|".join(rng.choices(in_core * 12 + others, k=rng.randint(1, 3))) for _ in range(300)]
     passes += ["SET long " + "x" * 20_000] * 4  # Standalone nodes add checksums less often.
-    normal, direct = start(False, features), start(True, features)
+    normal = start(False, features)
+    direct = start(True, features)
     assert direct.run(passes + _WRITES) == normal.run(passes + _WRITES)
     assert direct.state() == normal.state()
     assert direct.direct_passes > 50
@@ -223,8 +231,11 @@ def test_heartbeat_gets_current_offsets_and_leaves_write_through_open(
 ) -> None:
     def run(node: ScriptedNode) -> list[object]:
         """Deliver a heartbeat after each write, and return what its reader has seen."""
-        replication, seen, aof_sizes = node.machine.replication, [], set()
-        send_requests, (link, peer) = node.send, sockets.open_pair()
+        replication = node.machine.replication
+        seen = []
+        aof_sizes = set()
+        send_requests = node.send
+        (link, peer) = sockets.open_pair()
 
         def read_heartbeat() -> bool:
             seen.append((link.recv(1), replication.offset, replication.history_record()))
@@ -240,7 +251,8 @@ def test_heartbeat_gets_current_offsets_and_leaves_write_through_open(
         assert len(aof_sizes) == (1 if node is direct else len(_WRITES))
         return [seen, node.state()]
 
-    normal, direct = start(False, f"cluster aof {role}"), start(True, f"cluster aof {role}")
+    normal = start(False, f"cluster aof {role}")
+    direct = start(True, f"cluster aof {role}")
     assert run(direct) == run(normal)
 
 
@@ -296,7 +308,8 @@ def test_core_applies_no_stream_that_python_would_hold_back(start: Starter, comm
 
 def test_promoted_replica_applies_no_stream_after_its_own_writes(start: Starter) -> None:
     def passes() -> Iterator[str]:
-        follow, node.send = node.send, node.client.send
+        follow = node.send
+        node.send = node.client.send
         yield from _WRITES
         node.send = follow  # The link stays open until its task gets a turn.
         yield "SET k outdated"
@@ -318,7 +331,8 @@ def test_passes_that_only_read_do_not_flush_the_aof_again(start: Starter) -> Non
 
 
 def test_loop_returns_when_fsync_is_due_although_no_request_arrives(start: Starter) -> None:
-    primary, timeouts_s = start(True), []
+    primary = start(True)
+    timeouts_s = []
 
     def poll(timeout_s: float) -> list[tuple[int, int]]:
         timeouts_s.append(timeout_s)
@@ -326,7 +340,8 @@ def test_loop_returns_when_fsync_is_due_although_no_request_arrives(start: Start
 
     primary.plane.poll = poll
     primary.client.send(encode_requests("SET k unsynced"))
-    loop, sessions = primary.machine.request_loop, primary.plane._sessions
+    loop = primary.machine.request_loop
+    sessions = primary.plane._sessions
     assert loop.serve_until_python_needed(primary.plane, sessions, sys.maxsize, 60.0) is None
     assert timeouts_s == [60, 1]
 
@@ -340,7 +355,8 @@ def test_failed_write_is_kept_and_rejects_further_writes(start: Starter, free_by
 
     outcomes = []
     for primary in (start(False), start(True)):
-        results, state = primary.run(passes(primary)), primary.state()
+        results = primary.run(passes(primary))
+        state = primary.state()
         assert results[-1][0].startswith(b"-MISCONF")
         primary.disk.free_bytes = sys.maxsize
         primary.files.flush()
@@ -390,7 +406,8 @@ def test_settings_that_affect_each_write_prevent_write_through(
     start: Starter, setting: str
 ) -> None:
     primary = start(True)
-    database, open_write_through = primary.client.session.db, primary.plane.open_write_through
+    database = primary.client.session.db
+    open_write_through = primary.plane.open_write_through
     assert open_write_through is not None
     assert open_write_through(database) is not None
     assert primary.node.call("CONFIG", "SET", *setting.split()) == "OK"

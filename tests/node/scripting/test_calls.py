@@ -142,7 +142,8 @@ def test_set_repl_selects_propagation_to_aof_and_replicas() -> None:
         "EVAL",
         "for i, to in ipairs({'REPL_NONE', 'REPL_AOF', 'REPL_REPLICA', 'REPL_ALL'}) do "
         "redis.set_repl(redis[to]) redis.call('SET', KEYS[1], i) end",
-        *(1, "k"),
+        1,
+        "k",
     )
     node.call("SET", "k", "after")
     batches = node.take_batches()

@@ -57,7 +57,8 @@ def test_aof_wraps_multi_write_scripts_and_transactions_in_multi_exec() -> None:
     node = node_without_effect_recording()
     feed = AofBuffer(node.clock)
     node.machine.keyspace.effects.add_consumer(feed)
-    one, two = "redis.call('SET', 'a', 1)", "redis.call('SET', 'b', 2)"
+    one = "redis.call('SET', 'a', 1)"
+    two = "redis.call('SET', 'b', 2)"
     for script in (
         one,
         one + two,

@@ -246,7 +246,8 @@ def test_shutdown_nosave_kills_script_without_propagating_its_writes() -> None:
 
 
 def test_function_library_survives_snapshot_round_trip() -> None:
-    node, other = MemoryNode(), MemoryNode()
+    node = MemoryNode()
+    other = MemoryNode()
     _load_function(node, "return 7")
     chunks = encode_snapshot_chunks(
         node.machine.keyspace, RdbMetadata(), functions=node.machine.functions.library_sources()

@@ -47,7 +47,8 @@ def _lua_source_with_failing_probes(name: str) -> bytes:
 @pytest.fixture(scope="module")
 def nodes() -> dict[str, MemoryNode]:
     """A normal node, and one that replaces all functions, as if no probe had passed."""
-    normal, replaced = MemoryNode(), MemoryNode()
+    normal = MemoryNode()
+    replaced = MemoryNode()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(interpreter, "lua_source", _lua_source_with_failing_probes)
         assert replaced.call("EVAL", "return 1", 0) == 1

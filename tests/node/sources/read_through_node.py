@@ -23,7 +23,8 @@ class ReadThroughNode:
         #: Reply bytes that the test hasn't read yet, by session ID.
         self._unread_replies: dict[int, bytes] = {}
         #: The worker asks for keys on one connection, and answers on the other one.
-        self.worker, self.fill_client = self.node.connect(), self.node.connect()
+        self.worker = self.node.connect()
+        self.fill_client = self.node.connect()
         self._serve_command: list[CommandArg] = ["SOURCE", "SERVE", "WAIT", wait_ms, "COUNT", count]
         self._serve_command += patterns or ["user:*"]
         self.pending_loads: list[tuple[bytes, bytes]] = []

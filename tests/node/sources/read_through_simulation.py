@@ -130,7 +130,8 @@ class ReadThroughSimulation:
     def write(self) -> None:
         """Change a row, then delete its key, or store the new value."""
         key = self.rng.choice(KEYS)
-        row, node = self.rows[key], self.nodes[self.owner]
+        row = self.rows[key]
+        node = self.nodes[self.owner]
         row.version += 1
         if self.rng.random() < 0.3:
             row.deleted_versions.add(row.version)

@@ -28,7 +28,8 @@ if sys.argv[0].endswith("source_worker.py"):
 
 
 def test_hung_source_worker_exits_when_node_is_killed(tmp_path: Path) -> None:
-    extension, pid_file = tmp_path / "hanging.py", tmp_path / "pid"
+    extension = tmp_path / "hanging.py"
+    pid_file = tmp_path / "pid"
     extension.write_text(_HANGING_EXTENSION)
     with start_clustrio("--extension", str(extension)) as server:
         wait_for(lambda: pid_file.exists() and pid_file.read_text().endswith("."))

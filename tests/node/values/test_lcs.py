@@ -18,7 +18,9 @@ def textbook_lcs(left: bytes, right: bytes) -> bytes:
         for j, b in enumerate(right):
             best = max(table[i][j + 1], table[i + 1][j])
             table[i + 1][j + 1] = table[i][j] + 1 if a == b else best
-    i, j, text = len(left), len(right), bytearray()
+    i = len(left)
+    j = len(right)
+    text = bytearray()
     while i and j:
         if left[i - 1] == right[j - 1]:
             text.append(left[i - 1])

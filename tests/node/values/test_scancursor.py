@@ -118,13 +118,16 @@ def test_scan_index_resizes_with_set_and_is_dropped_when_unused() -> None:
 
 def test_sets_hashes_and_zsets_release_memory_when_they_shrink() -> None:
     names = [b"%d" % number for number in range(5000)]
-    members, fields, scores = SetValue(), HashValue(), ZSetValue()
+    members = SetValue()
+    fields = HashValue()
+    scores = ZSetValue()
     for name in names:
         members.insert(name)
         fields.put(name, name)
         fields.expire_field_at(name, 7)
         scores.put(name, 1.0)
-    expiring, ranked = fields.copy(), scores.copy()
+    expiring = fields.copy()
+    ranked = scores.copy()
     expiring.put(b"stays", b"")
     expiring.pop_expired_fields(7)
     ranked.remove_rank_range(0, 4990)

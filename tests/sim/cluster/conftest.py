@@ -36,7 +36,8 @@ class SimulatedClusterFactory:
 
     def classic(self, *replica_counts: int, **options: Any) -> Cluster:
         """Return a cluster without `cluster-join`, given the number of replicas of each shard."""
-        shards, spares = len(replica_counts), sum(replica_counts)
+        shards = len(replica_counts)
+        spares = sum(replica_counts)
         cluster = self(
             formed=False,
             shards=shards,

@@ -32,7 +32,8 @@ TAG = "{b}"
 #: The slot of `TAG`, which most scenarios migrate.
 SLOT = key_slot(b"b")
 #: A key in the first slot, and one in the second half of the slots.
-FIRST_SHARD_KEY, SECOND_SHARD_KEY = "{06S}", "list"
+FIRST_SHARD_KEY = "{06S}"
+SECOND_SHARD_KEY = "list"
 #: Longer than any scenario.
 FOREVER_S = 1000
 

@@ -14,7 +14,8 @@ from .steps import durable
 
 def offer_slot_too_early(cluster: Cluster) -> Node:
     """Offer a slot before the source's replica has the record, and return the source."""
-    source, slot = cluster.owner_of_key("b"), key_slot(b"b")
+    source = cluster.owner_of_key("b")
+    slot = key_slot(b"b")
     cluster.hold_packets(source, source.replicas[0], 0.35, is_bus=False)
     target_id = cluster.owner_of_key("a").node_id
     with inject_bugs(BUGS["notify_before_handover_commits"]):

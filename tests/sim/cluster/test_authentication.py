@@ -14,7 +14,8 @@ from clustrio.tools.dev.sim.cluster.configuration import (
 from .conftest import SimulatedClusterFactory
 from .steps import assert_recovers_with_keys
 
-OLD_SECRET, NEW_SECRET = DEFAULT_DIRECTIVES["cluster_secret"], "the-secret-of-today"
+OLD_SECRET = DEFAULT_DIRECTIVES["cluster_secret"]
+NEW_SECRET = "the-secret-of-today"
 USERS = "default off\nuser admin on >password ~* &* +@all"
 
 

@@ -35,7 +35,9 @@ def test_write_that_is_acknowledged_during_a_batch_belongs_to_that_batch(
     simulate: SimulatedClusterFactory,
 ) -> None:
     shards = Shards(simulate, 0, 1, 0)
-    cluster, source, target = shards.cluster, shards.source, shards.target
+    cluster = shards.cluster
+    source = shards.source
+    target = shards.target
     checks = start_owner_checks(cluster)
     shards.wait(lambda: shards.replica.node_id in member_ids(target))
     shards.replica.kill()
@@ -57,7 +59,10 @@ def test_replica_need_only_keep_a_lost_write_if_its_shard_has_not_deleted_that_c
     simulate: SimulatedClusterFactory, has_missed_deletion: bool
 ) -> None:
     shards = Shards(simulate, 1, 0, 0)
-    cluster, primary, other, replica = shards.cluster, shards.source, shards.target, shards.replica
+    cluster = shards.cluster
+    primary = shards.source
+    other = shards.target
+    replica = shards.replica
     checks = start_checks(cluster)
     assert primary.call("SET", "{b}key", "<00001>") == b"OK"
     checks.ledger.add(b"<00001>", "{b}key", primary, None)

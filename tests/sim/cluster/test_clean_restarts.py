@@ -87,7 +87,8 @@ def test_clean_restarts_lose_no_write(
     assert workload.acknowledged_writes
 
     def play(step: str) -> None:
-        gap, action = step[0], step[1]
+        gap = step[0]
+        action = step[1]
         node = nodes[action.lower()]
         cluster.run(GAPS_S[gap])
         if action.islower():

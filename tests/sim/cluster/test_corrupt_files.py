@@ -431,7 +431,8 @@ def test_flipped_bit_on_durable_member_loses_and_changes_nothing(
     preamble = "no" if batch % 4 == 1 else "yes"
     options = FAST | {"cluster_node_timeout": 500, "aof_use_rdb_preamble": preamble}
     cluster = durable(simulate, 1, 2, appendfsync="always", **options)
-    rng, expected = Random(f"{seed} {batch}"), dict[str, bytes]()
+    rng = Random(f"{seed} {batch}")
+    expected = dict[str, bytes]()
 
     def write() -> None:
         for _ in range(5):

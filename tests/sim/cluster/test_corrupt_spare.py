@@ -37,7 +37,8 @@ def test_durable_target_of_a_handover_keeps_its_unreadable_log(
     assert cluster.run(5, target.string_values)
     target.kill()
     (log,) = (data for path, data in aof_files(target).items() if path.endswith(".aof"))
-    first_byte, log[0] = log[0], ord("?")
+    first_byte = log[0]
+    log[0] = ord("?")
     target.start()
     assert cluster.run_until(lambda: target.process.exit_code == 1, 5)
     log[0] = first_byte

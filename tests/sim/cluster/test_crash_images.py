@@ -150,7 +150,8 @@ class Loader:
         self._node = MemoryNode(**settings)
 
     def load(self, files: dict[str, bytes]) -> Loaded:
-        disk = self._host.disk = Disk(self._host.rng)
+        disk = Disk(self._host.rng)
+        self._host.disk = disk
         disk.link(DIRECTORY, Directory())
         for name, data in files.items():
             inode = Inode()

@@ -11,7 +11,8 @@ def contents_after_power_failure(*, syncs_file: bool, syncs_directory: bool) -> 
     """
     found: set[bytes | None] = set()
     for seed in range(100):
-        disk, inode = Disk(Random(seed)), Inode()
+        disk = Disk(Random(seed))
+        inode = Inode()
         disk.link("file", inode)
         disk.write(inode, 0, b"ab")
         if syncs_file:
@@ -34,7 +35,8 @@ def test_simulated_file_needs_file_and_directory_fsync_to_survive_power_loss() -
 def test_simulated_power_failure_can_keep_later_changes_without_earlier_ones() -> None:
     outcomes = set()
     for seed in range(200):
-        disk, inode = Disk(Random(seed)), Inode()
+        disk = Disk(Random(seed))
+        inode = Inode()
         disk.link("file", inode)
         disk.sync(disk.lookup_or_raise("."))
         disk.write(inode, 0, b"x" * 1024)

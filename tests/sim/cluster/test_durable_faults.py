@@ -26,7 +26,8 @@ def restart_all(cluster: Cluster) -> None:
 
 def test_durable_shard_elects_replica_with_all_writes(simulate: SimulatedClusterFactory) -> None:
     cluster = durable(simulate, 1, 2)
-    traffic, primary = Traffic(cluster), cluster.owner_of_key("log:0")
+    traffic = Traffic(cluster)
+    primary = cluster.owner_of_key("log:0")
     behind, ahead = primary.replicas
     cluster.cut([primary], [behind])
     traffic.wait_for_more_writes()
@@ -55,7 +56,8 @@ def test_two_node_durable_shard_with_witness_survives_node_loss(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 2, 1)
-    traffic, lost = Traffic(cluster), cluster.owner_of_key("log:0")
+    traffic = Traffic(cluster)
+    lost = cluster.owner_of_key("log:0")
     traffic.wait_for_more_writes()
     lost.kill()
     successor = wait_for_new_owner(cluster, lost)
@@ -130,7 +132,8 @@ def test_durable_member_resyncs_after_its_aof_is_moved_away(
 ) -> None:
     """Moving the AOF away is the fix that the log recommends for a corrupt AOF."""
     cluster = durable(simulate, 1, 2)
-    keys, member = cluster.write_keys(5), cluster.owner_of_key("key").replicas[0]
+    keys = cluster.write_keys(5)
+    member = cluster.owner_of_key("key").replicas[0]
     member.kill()
     member.rename_aof_directory()
     member.start()
@@ -150,7 +153,8 @@ def test_durable_mode_can_be_enabled_and_disabled_at_runtime(
 ) -> None:
     # With `always`, replies are also held before and afterwards, for another reason.
     cluster = durable(simulate, 1, 2, cluster_durable="no", appendfsync="always")
-    keys, primary = cluster.write_keys(1), cluster.owner_of_key("key")
+    keys = cluster.write_keys(1)
+    primary = cluster.owner_of_key("key")
     replicas = primary.replicas
     for node in (*replicas, primary):
         assert node.call("CONFIG", "SET", "cluster-durable", "yes") == b"OK"
@@ -171,8 +175,10 @@ def test_enabling_durable_mode_renames_the_shard_once_without_setting_keys_aside
     simulate: SimulatedClusterFactory, is_replica_down: bool
 ) -> None:
     cluster = durable(simulate, 2, 2, cluster_durable="no")
-    keys, primary = cluster.write_keys(20), cluster.owner_of_key("key")
-    members, old_id = [*primary.replicas, primary], primary.call("CLUSTER", "MYSHARDID")
+    keys = cluster.write_keys(20)
+    primary = cluster.owner_of_key("key")
+    members = [*primary.replicas, primary]
+    old_id = primary.call("CLUSTER", "MYSHARDID")
     cluster.run(2)
     if is_replica_down:
         members[0].pause()  # A shard is only created while all of its replicas are linked.

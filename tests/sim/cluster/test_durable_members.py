@@ -18,7 +18,8 @@ def test_node_that_was_down_while_its_durable_shard_was_removed_rejoins(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 2, 1)
-    keys, spare = cluster.write_keys(30), cluster.nodes[3]
+    keys = cluster.write_keys(30)
+    spare = cluster.nodes[3]
     if spare.primary:
         spare.call("CLUSTER", "FAILOVER")
         assert cluster.run_until(lambda: spare.is_primary)
@@ -39,7 +40,8 @@ def test_new_durable_shard_recovers_from_restart_right_after_failover(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 1, 2, spares=1, cluster_durable_witness="no")
-    keys, founder = cluster.write_keys(10), cluster.nodes[3]
+    keys = cluster.write_keys(10)
+    founder = cluster.nodes[3]
     founder.call("CLUSTER", "SHAPE", 2, 1)
     assert cluster.run_until_logged(" is a member.")
     (successor,) = founder.replicas
@@ -57,7 +59,8 @@ def test_new_durable_shard_recovers_from_power_loss_before_it_has_slots(
 ) -> None:
     """Neither member may vote afterwards, because the ends of their logs may be missing."""
     cluster = durable(simulate, 1, 2, spares=1, cluster_durable_witness="no")
-    keys, founder = cluster.write_keys(10), cluster.nodes[3]
+    keys = cluster.write_keys(10)
+    founder = cluster.nodes[3]
     founder.call("CLUSTER", "SHAPE", 2, 1)
     assert cluster.run_until_logged(" is a member.")
     cluster.run(0.01)
@@ -71,7 +74,8 @@ def test_durable_shard_with_slots_keeps_its_data_while_quorum_is_lost(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 2, 1, cluster_durable_witness="no")
-    keys, primary = cluster.write_keys(10), cluster.owner_of_key("key:0")
+    keys = cluster.write_keys(10)
+    primary = cluster.owner_of_key("key:0")
     (replica,) = primary.replicas
     primary.kill()
     cluster.run(6)

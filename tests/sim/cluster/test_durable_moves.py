@@ -24,11 +24,9 @@ def test_emptied_durable_shard_can_fail_over_and_import_slots_again(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 2, 2)
-    traffic, first, second = (
-        Traffic(cluster),
-        cluster.owner_of_key(FIRST_SHARD_KEY),
-        cluster.owner_of_key(SECOND_SHARD_KEY),
-    )
+    traffic = Traffic(cluster)
+    first = cluster.owner_of_key(FIRST_SHARD_KEY)
+    second = cluster.owner_of_key(SECOND_SHARD_KEY)
     successor = first.replicas[0]
     traffic.wait_for_more_writes(60)
     migrate(first, second, 0, 8191)
@@ -49,7 +47,8 @@ def test_durable_slot_migration_loses_nothing_when_either_primary_dies(
 ) -> None:
     """`tests/node/migration/atomic/test_durable_handover.py` covers each moment of the handover."""
     cluster = durable(simulate, 2, 2)
-    traffic, lost = Traffic(cluster), cluster.owner_of_key(victim)
+    traffic = Traffic(cluster)
+    lost = cluster.owner_of_key(victim)
     source, target = cluster.owner_of_key(FIRST_SHARD_KEY), cluster.owner_of_key(SECOND_SHARD_KEY)
     traffic.wait_for_more_writes(60)
     migrate(source, target, 0, 8000)

@@ -77,7 +77,8 @@ def wait_for_election_winner(cluster: Cluster, candidates: list[Node]) -> Node:
 
 def slowest_write_s(cluster: Cluster, primary: Node, is_done: Callable[[], object]) -> float:
     """Keep writing until a condition holds, and return the longest wait for a reply."""
-    slowest_s, deadline = 0.0, cluster.now + 5
+    slowest_s = 0.0
+    deadline = cluster.now + 5
     while not is_done():
         started_at = cluster.now
         assert started_at < deadline
@@ -240,7 +241,8 @@ def test_durable_primary_keeps_role_during_full_sync_of_its_only_replica(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = durable(simulate, 1, 1, key_load_delay=100_000)
-    keys, primary = cluster.write_keys(20), cluster.owner_of_key(KEY)
+    keys = cluster.write_keys(20)
+    primary = cluster.owner_of_key(KEY)
     (replica,) = primary.replicas
     replica.kill()
     replica.rename_aof_directory()
@@ -255,7 +257,8 @@ def test_slots_are_not_offered_to_target_before_their_release_is_committed(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster, source, replica, target = pair_with_witness(simulate)
-    events, slot = record_events(cluster, source), key_slot(KEY.encode())
+    events = record_events(cluster, source)
+    slot = key_slot(KEY.encode())
     cluster.hold_packets(source, replica, 0.35, is_bus=False)
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target.node_id)
     cluster.run(0.3)

@@ -208,7 +208,9 @@ def test_replica_unaware_of_primarys_first_imported_slot_still_takes_over(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate.classic(0, 0, 0, repl_diskless_sync_delay=0, cluster_node_timeout=2000)
-    source, target, replica = cluster.nodes[0], cluster.add_node(), cluster.add_node()
+    source = cluster.nodes[0]
+    target = cluster.add_node()
+    replica = cluster.add_node()
     assert cluster.run_until(lambda: target.is_loaded and replica.is_loaded)
     for node in target, replica:
         assert node.call("CLUSTER", "MEET", source.ip, 6379) == b"OK"
@@ -439,7 +441,8 @@ def test_replica_follows_elected_sibling_that_does_not_claim_every_slot(
 
 def open_slot_while_second_replica_lags(source: Node, target: Node) -> list[str]:
     """Mark `SLOT` as migrating on the source and its first replica, and return the slot's keys."""
-    cluster, (successor, sibling) = source.cluster, source.replicas
+    cluster = source.cluster
+    (successor, sibling) = source.replicas
     keys = cluster.write_keys(2, "{b}")
     cluster.run(2)
     cluster.hold_packets(source, sibling, 5, is_bus=False)

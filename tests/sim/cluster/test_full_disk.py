@@ -44,12 +44,14 @@ def test_reads_continue_if_primary_and_replica_disks_are_full(
     cluster = simulate(shards=3, replicas=1, cluster_node_timeout=1000)
     keys = cluster.write_keys(20)
     primary, replica = shard_of(cluster, "key:0")
-    primary.disk.is_full = replica.disk.is_full = True
+    primary.disk.is_full = True
+    replica.disk.is_full = True
     cluster.call("SET", "key:0", "key:0")
     cluster.run(5)
     assert all(node.is_up for node in cluster.nodes)
     assert cluster.missing_keys(keys) == []
     assert {node.plan_state_and_reason[0] for node in cluster.nodes} == {"blocked"}
     assert "no healthy replica can take over" in primary.plan_state_and_reason[1]
-    primary.disk.is_full = replica.disk.is_full = False
+    primary.disk.is_full = False
+    replica.disk.is_full = False
     assert cluster.run_until_healthy()

@@ -69,7 +69,8 @@ def test_aof_gets_time_to_sync_a_slot_that_left_and_returned_between_two_checks(
 ) -> None:
     cluster = durable(simulate, 2, 1)
     ledger = InvariantChecks(cluster, settings_from_seed(0, (), (), ClusterKind.DURABLE)).ledger
-    node, other = cluster.owner_of_key("{b}"), cluster.owner_of_key("{a}")
+    node = cluster.owner_of_key("{b}")
+    other = cluster.owner_of_key("{a}")
     assert cluster.call("SET", "{b}key", "<00001>") == b"OK"
     ledger.add(b"<00001>", "{b}key", node, None)
     ledger.check_writes_in_memory(node)
@@ -335,7 +336,9 @@ def test_running_migrate_may_only_overwrite_unredirected_write_to_key_on_both_si
     cluster = simulate.classic(0, 0, 0)
     source, target, _ = cluster.nodes
     checks = start_owner_checks(cluster)
-    ledger, key, token = checks._ledger, "{b}log", b"<00001>"
+    ledger = checks._ledger
+    key = "{b}log"
+    token = b"<00001>"
     assert source.call("SET", key, "older") == b"OK"
     opened = checks.open_slot("{b}", source, target)
     assert opened is not None

@@ -392,9 +392,11 @@ def test_target_that_gives_its_last_slot_to_an_empty_primary_keeps_imported_keys
 ) -> None:
     """Like a former replica, the new primary owned no slots, but it doesn't continue the import."""
     cluster = simulate.classic(0, 0, 0, repl_diskless_sync_delay=0)
-    source, last_slot = cluster.nodes[0], 0
+    source = cluster.nodes[0]
+    last_slot = 0
     cluster.write_keys(2, "{b}")
-    target, empty = cluster.add_node(), cluster.add_node()
+    target = cluster.add_node()
+    empty = cluster.add_node()
     for node in target, empty:
         assert node.call("CLUSTER", "MEET", source.ip, 6379) == b"OK"
     cluster.run(5)

@@ -34,7 +34,8 @@ def test_reply_to_a_ping_sent_while_fenced_does_not_unfence_a_replaced_primary(
 
     availability = primary.gossip_state.availability
     if cluster.run_until(lambda: availability.phase is Phase.SERVING, 8):
-        late_s, replies = cluster.now - elected_at, [primary.call("GET", KEY)]
+        late_s = cluster.now - elected_at
+        replies = [primary.call("GET", KEY)]
         replies.append(primary.call("SET", KEY, "lost"))
         pytest.fail(f"{late_s:.1f} s after the election, GET and SET returned {replies}")
 

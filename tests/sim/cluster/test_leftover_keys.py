@@ -61,7 +61,9 @@ def test_source_demoted_right_after_handover_does_not_reload_moved_keys(
 ) -> None:
     """It joins the target's shard, and restarts before a full sync has replaced its AOF."""
     shards = Shards(simulate, 0, 0, hz=1)
-    cluster, source, target = shards.cluster, shards.source, shards.target
+    cluster = shards.cluster
+    source = shards.source
+    target = shards.target
     assert target.call("CONFIG", "SET", "repl-diskless-sync-delay", 60) == b"OK"
     last_slot = source.gossip_state.myself.slot_mask.bit_length() - 1
     shards.migrate()
@@ -83,7 +85,8 @@ def test_primary_demoted_with_hidden_keys_can_replace_its_successor(
 ) -> None:
     """The successor dies before a full sync could have finished."""
     shards = Shards(simulate, *((1, 0, 0) if side == "source" else (0, 1, 0)), hz=1)
-    cluster, successor = shards.cluster, shards.replica
+    cluster = shards.cluster
+    successor = shards.replica
     primary = shards.source if side == "source" else shards.target
     keys = shards.keys + cluster.write_keys(20, "key")
     assert successor.call("CONFIG", "SET", "repl-diskless-sync-delay", 60) == b"OK"
@@ -107,7 +110,9 @@ def test_moved_keys_in_snapshot_of_former_primary_open_no_slot(
 ) -> None:
     """`redis-cli --cluster fix` would bring back the keys that were deleted on the new owner."""
     shards = Shards(simulate, 1, 0, 0, appendonly="no", save="3600 1")
-    cluster, former, node = shards.cluster, shards.source, shards.replica
+    cluster = shards.cluster
+    former = shards.source
+    node = shards.replica
     # A full sync leaves the primary's snapshot on the replica's disk.
     for primary in shards.target, former:
         assert node.call("CLUSTER", "REPLICATE", primary.node_id) == b"OK"
@@ -159,7 +164,8 @@ def test_replica_hides_moved_keys_until_they_are_deleted(
     simulate: SimulatedClusterFactory, sequel: str
 ) -> None:
     shards = Shards(simulate, 1, 0, 0, hz=1)
-    source, replica = shards.source, shards.replica
+    source = shards.source
+    replica = shards.replica
     shards.migrate()
     shards.wait(lambda: source.cluster_part.slot_trimmer.pending_slot_count)
     assert source.call("CLIENT", "PAUSE", 1000, "WRITE") == b"OK"

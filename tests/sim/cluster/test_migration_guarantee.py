@@ -29,7 +29,8 @@ class Scenario:
             "cluster_replica_validity_factor": 0,
             "repl_diskless_sync_delay": 0,
         }
-        self.cluster = cluster = simulate.classic(replicas, replicas, 0, **defaults | options)
+        cluster = simulate.classic(replicas, replicas, 0, **defaults | options)
+        self.cluster = cluster
         self.source, self.target, self.third = cluster.nodes[:3]
         if replicas:
             self.source_replica, self.target_replica = cluster.nodes[3:]
@@ -143,7 +144,9 @@ def test_old_keys_survive_failover_to_targets_replica_that_was_marked_as_failed(
     simulate: SimulatedClusterFactory, tmp_path: Path, give_up: str
 ) -> None:
     scenario = Scenario(simulate, cluster_give_up=give_up)
-    cluster, target, replica = scenario.cluster, scenario.target, scenario.target_replica
+    cluster = scenario.cluster
+    target = scenario.target
+    replica = scenario.target_replica
     cluster.isolate(replica)
     assert target.call("CLIENT", "KILL", "TYPE", "REPLICA") == 1
     scenario.wait_until_marked_as_failed(replica)
@@ -175,7 +178,8 @@ def test_only_one_shard_serves_if_targets_shard_is_cut_off_as_it_takes_the_slot(
     simulate: SimulatedClusterFactory, source: str
 ) -> None:
     scenario = Scenario(simulate, cluster_node_timeout=15_000)
-    cluster, target = scenario.cluster, scenario.target
+    cluster = scenario.cluster
+    target = scenario.target
     scenario.inject_at(
         target, ["claimed", "success"], lambda: cluster.isolate(target, scenario.target_replica)
     )
@@ -183,7 +187,8 @@ def test_only_one_shard_serves_if_targets_shard_is_cut_off_as_it_takes_the_slot(
     assert cluster.run_until(scenario.has_injected, 10)
     if source == "restarts":
         scenario.source.restart()
-    heals_at, writers = cluster.now + (6 if source == "restarts" else 12), set[Node]()
+    heals_at = cluster.now + (6 if source == "restarts" else 12)
+    writers = set[Node]()
     while cluster.now < heals_at:
         writers.update(filter(scenario.write_confirmed, (target, scenario.source)))
         cluster.run(0.5)
@@ -196,7 +201,9 @@ def test_writes_at_end_of_copy_survive_failover_of_target(
     simulate: SimulatedClusterFactory,
 ) -> None:
     scenario = Scenario(simulate)
-    cluster, source, target = scenario.cluster, scenario.source, scenario.target
+    cluster = scenario.cluster
+    source = scenario.source
+    target = scenario.target
     # With slow replies, there are new writes after each round of the copy.
     cluster.delay_packets([target], [source], 0.005)
     scenario.inject_at(
@@ -231,7 +238,9 @@ def test_failover_of_target_does_not_change_outcome_of_unacknowledged_setslot_no
     simulate: SimulatedClusterFactory,
 ) -> None:
     scenario = Scenario(simulate, cluster_node_timeout=3000)
-    cluster, target, replica = scenario.cluster, scenario.target, scenario.target_replica
+    cluster = scenario.cluster
+    target = scenario.target
+    replica = scenario.target_replica
     scenario.open_slot()
     assert scenario.move_keys(scenario.keys) == b"OK"
     scenario.stall(replica, target)
@@ -251,7 +260,9 @@ def test_sources_stalled_replica_does_not_overwrite_newer_value_on_target(
     simulate: SimulatedClusterFactory,
 ) -> None:
     scenario = Scenario(simulate)
-    source, target, key = scenario.source, scenario.target, scenario.keys[0]
+    source = scenario.source
+    target = scenario.target
+    key = scenario.keys[0]
     scenario.open_slot()
     scenario.stall(source, scenario.source_replica)
     scenario.move_keys(scenario.keys, 500)
@@ -284,7 +295,9 @@ def test_setslot_node_on_replaced_target_does_not_roll_back_its_successor(
     simulate: SimulatedClusterFactory,
 ) -> None:
     scenario = Scenario(simulate)
-    cluster, target, replica = scenario.cluster, scenario.target, scenario.target_replica
+    cluster = scenario.cluster
+    target = scenario.target
+    replica = scenario.target_replica
     scenario.open_slot()
     assert scenario.move_keys(scenario.keys) == b"OK"
     heals_at = cluster.now + 6
@@ -307,7 +320,8 @@ def test_targets_restarted_replica_keeps_keys_of_half_moved_slot(
     simulate: SimulatedClusterFactory,
 ) -> None:
     scenario = Scenario(simulate)
-    cluster, replica = scenario.cluster, scenario.target_replica
+    cluster = scenario.cluster
+    replica = scenario.target_replica
     scenario.open_slot()
     assert scenario.move_keys(scenario.keys[:3]) == b"OK"
     cluster.run(0.3)
@@ -329,7 +343,8 @@ def test_targets_replica_is_elected_if_target_dies_before_announcing_setslot_nod
     simulate: SimulatedClusterFactory, bus: str
 ) -> None:
     scenario = Scenario(simulate, cluster_replica_no_failover="yes")
-    cluster, target = scenario.cluster, scenario.target
+    cluster = scenario.cluster
+    target = scenario.target
     # After a restart, the source has the voters' promise not to give its slots to another node.
     scenario.source.restart()
     cluster.run(1)
@@ -374,7 +389,8 @@ def test_snapshot_of_another_node_restores_its_keys_but_not_its_open_slot(
     simulate: SimulatedClusterFactory,
 ) -> None:
     scenario = Scenario(simulate, replicas=0, appendonly="no")
-    source, third = scenario.source, scenario.third
+    source = scenario.source
+    third = scenario.third
     scenario.open_slot()
     assert source.call("SAVE") == b"OK"
     backup = source.disk.copy_data_files()

@@ -36,14 +36,16 @@ def test_each_step_of_a_migration_only_survives_a_power_failure_with_its_save(
     source, target, source_replica, target_replica = cluster.nodes
     step, name, number, fact = SAVES[save]
     names = "source", "target", "source replica", "target replica"
-    member, target_id = cluster.nodes[names.index(name)], target.node_id
+    member = cluster.nodes[names.index(name)]
+    target_id = target.node_id
     steps = [(target, "IMPORTING", source.node_id), (source, "MIGRATING", target_id)]
     steps += [(target, "NODE", target_id), (source, "NODE", target_id)]
     # Only the source can inform its replica of the new owner.
     cluster.cut([target, target_replica], [source_replica])
     for node, *args in steps[:step]:
         assert node.call("CLUSTER", "SETSLOT", SLOT, *args) == b"OK"
-    write, counter = NodesFile.save, count(1)
+    write = NodesFile.save
+    counter = count(1)
 
     def write_until_power_failure(file: NodesFile, stored: StoredCluster, must_sync: bool) -> None:
         current = next(counter) if must_sync and CurrentProcess.process is member.process else 0
@@ -62,7 +64,8 @@ def test_each_step_of_a_migration_only_survives_a_power_failure_with_its_save(
     member.power_off()
     member.start()
     assert cluster.run_until(lambda: member.is_loaded, 1)
-    record, owner = member.gossip_state.slot_record, member.gossip_state.owner_of(SLOT)
+    record = member.gossip_state.slot_record
+    owner = member.gossip_state.owner_of(SLOT)
     has_moved = owner is not None and owner.node_id == target_id
     facts = {
         "importing": SLOT in dict(record.importing_from),

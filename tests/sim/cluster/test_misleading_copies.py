@@ -133,7 +133,8 @@ def test_empty_shard_keeps_its_fast_failover_after_earlier_failovers(
     simulate: SimulatedClusterFactory,
 ) -> None:
     cluster = simulate.classic(1, 0, 0, repl_diskless_sync_delay=0, cluster_node_timeout=2000)
-    primary, replica = cluster.nodes[0], cluster.nodes[3]
+    primary = cluster.nodes[0]
+    replica = cluster.nodes[3]
     for _ in range(3):
         cluster.run(4.5)
         primary.kill()

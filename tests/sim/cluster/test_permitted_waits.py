@@ -11,7 +11,8 @@ def test_former_primary_may_wait_for_its_successor_if_a_restarted_replica_has_ne
         2, 0, 0, cluster_node_timeout=500, repl_diskless_sync_delay=0, appendonly="yes"
     )
     former = cluster.owner_of_key("{b}")
-    replicas, availability = list(former.replicas), start_checks(cluster).availability
+    replicas = list(former.replicas)
+    availability = start_checks(cluster).availability
     assert former.call("SET", "{b}", "old") == b"OK"
     cluster.run(1)
     former.kill()

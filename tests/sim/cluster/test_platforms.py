@@ -42,7 +42,8 @@ def _assert_compatible(real: Any, simulated: Any) -> None:
 
 @pytest.mark.parametrize("module_name", SIMULATED_MODULES)
 def test_simulated_platform_functions_match_real_signatures(module_name: str) -> None:
-    real, simulated = import_module(module_name), SIMULATED_MODULES[module_name]
+    real = import_module(module_name)
+    simulated = SIMULATED_MODULES[module_name]
     assert set(simulated.__all__) <= set(public_callable_names(real))
     for name in set(simulated.__all__) - {"Socket"}:  # Callers never construct sockets.
         _assert_compatible(getattr(real, name), getattr(simulated, name))

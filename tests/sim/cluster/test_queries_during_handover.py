@@ -42,7 +42,8 @@ def simulated_in_process_links(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def _query_during_handover(shards: Shards) -> list[tuple[str, Any]]:
     """Send each query to each node, and return the queries with their replies."""
-    cluster, source = shards.cluster, shards.source
+    cluster = shards.cluster
+    source = shards.source
     assert source.call("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC") == b"OK"
     assert source.call("HSET", "{b}hash", "n", 1) == 1
     assert source.call("TS.CREATE", "{b}series", "LABELS", "kind", "x") == b"OK"

@@ -27,7 +27,8 @@ def test_node_with_data_but_no_nodes_conf_is_blocked_and_others_stay_ready(
     members = [node for node in cluster.nodes if node is not stray]
     restart_without_nodes_conf(stray)
     cluster.run(3)
-    first_plan, first_unready = stray.plan_state_and_reason, stray.not_ready_reason
+    first_plan = stray.plan_state_and_reason
+    first_unready = stray.not_ready_reason
     assert not cluster.run_until(lambda: any(node.not_ready_reason for node in members), 55)
     assert first_plan == ("blocked", first_unready)
     assert "move its data files and nodes.conf" in first_plan[1]
@@ -86,7 +87,8 @@ def test_spare_replicates_degraded_shard_until_failed_node_returns(
     cluster = simulate(shards=3, replicas=1, spares=1, cluster_node_timeout=1000)
     cluster.write_keys(6)
     cluster.run(1)
-    primary, spare = cluster.owner_of_key("key:0"), cluster.nodes[-1]
+    primary = cluster.owner_of_key("key:0")
+    spare = cluster.nodes[-1]
     node = primary if role == "primary" else primary.replicas[0]
     node.power_off()
     assert cluster.run_until(lambda: "key:0" in spare.string_values(), 6)

@@ -11,7 +11,8 @@ from .steps import durable, migrate
 pytestmark = pytest.mark.slow
 
 #: A key in slot 0, and a key of the last shard.
-KEY, TARGET_KEY = "{06S}", "list"
+KEY = "{06S}"
+TARGET_KEY = "list"
 
 
 def read(replica: Node) -> object:

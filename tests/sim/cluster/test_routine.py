@@ -56,7 +56,8 @@ def server_calls_per_second(cluster: Cluster, seconds: int) -> Counter[str]:
 
 def enter_state(cluster: Cluster, state: str) -> None:
     primary, second, third = (node for node in cluster.nodes if node.is_primary)
-    replicas, primary_id = primary.replicas, primary.node_id
+    replicas = primary.replicas
+    primary_id = primary.node_id
     slot = primary.gossip_state.myself.slot_mask.bit_length() - 1
     dead_nodes = {
         "dead replica": replicas[:1],
@@ -148,7 +149,8 @@ def test_skipped_tick_may_send_a_meet_because_the_routine_does_too(
     simulate: SimulatedClusterFactory,
 ) -> None:
     node, other, _ = quiet_cluster(simulate, 0, 0, 0).nodes
-    core, peer = node.cluster_part.core, node.gossip_state.nodes[other.node_id]
+    core = node.cluster_part.core
+    peer = node.gossip_state.nodes[other.node_id]
     assert peer.outbound_link is not None
     peer.flags |= NodeFlag.MEET
     peer.outbound_link.meet_sent_at = None

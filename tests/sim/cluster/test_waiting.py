@@ -30,7 +30,8 @@ def test_waitaof_does_not_count_an_offset_from_before_a_full_sync(
     assert cluster.call("SET", "b", "x" * 10_000) == b"OK"
     cluster.run(3)
     # An fsync of the old AOF ends after the full sync.
-    delay_s, replica.thread_delay_s = replica.thread_delay_s, 0.5
+    delay_s = replica.thread_delay_s
+    replica.thread_delay_s = 0.5
     assert cluster.call("SET", "b", "y") == b"OK"
     assert cluster.run(2, lambda: replica.server_state_machine.persistence.pending_fsyncs > 0)
     replica.thread_delay_s = delay_s

@@ -38,7 +38,8 @@ class Model:
     """The transitions between states."""
 
     def __init__(self, setup: ShardSetup, rules: Rules) -> None:
-        self.setup, self._rules = setup, rules
+        self.setup = setup
+        self._rules = rules
 
     def initial(self, budget: Budget) -> State:
         return self._promote(State((Node(),) * self.setup.node_count, budget), 0).after
@@ -52,7 +53,8 @@ class Model:
             record = record._replace(last_write_offset=stream.offset)
         if entry is None:
             return node._replace(copy=Copy(writes, record, stream))
-        writes, volume = (*writes, entry), node.volume
+        writes = (*writes, entry)
+        volume = node.volume
         if self.setup.storage in ("always", "everysec"):
             # An AOF only ends with a replication ID while the node is idle.
             logged = Copy(writes, record, Stream("", record.last_write_offset))
@@ -68,7 +70,8 @@ class Model:
     # --- clients, faults and operators ------------------------------------------------------------
 
     def external_transitions(self, state: State) -> Iterator[Transition]:
-        primary, budget = state.primary, state.budget
+        primary = state.primary
+        budget = state.budget
         if primary is not None and budget.writes:
             node = state.nodes[primary]
             node = self._with_entry_applied(
@@ -110,8 +113,10 @@ class Model:
         if not state.budget.faults:
             return
         state = state._replace(budget=state.budget._replace(faults=state.budget.faults - 1))
-        node, storage = state.nodes[index], self.setup.storage
-        volume, killed = node.volume, _with_node_stopped(state, index, node.volume)
+        node = state.nodes[index]
+        storage = self.setup.storage
+        volume = node.volume
+        killed = _with_node_stopped(state, index, node.volume)
         if node.status is Status.UP:
             isolated = node._replace(status=Status.ISOLATED, link=Link.DOWN)
             yield "isolate", _with_node_disconnected(state, index).with_node(index, isolated)
@@ -178,15 +183,19 @@ class Model:
         return []
 
     def _promote(self, state: State, index: int) -> Transition:
-        node, violation = state.nodes[index], None
-        writes, stream = set(node.copy.writes), node.copy.stream
+        node = state.nodes[index]
+        violation = None
+        writes = set(node.copy.writes)
+        stream = node.copy.stream
         if any(n.status is Status.UP and writes < set(n.copy.writes) for n in state.nodes):
             violation = Violation.BEHIND
         elif self.setup.give_up == "never" and not _has_orphaned_replica(state):
             is_complete = writes >= state.surviving_writes().intersection(state.served_writes)
             violation = None if is_complete else Violation.GAVE_UP
-        epoch, promotions = state.epoch + (not state.is_owner(index)), state.promotions + 1
-        branch, former = f"{promotions:016x}", (stream.replication_id, stream.offset)
+        epoch = state.epoch + (not state.is_owner(index))
+        promotions = state.promotions + 1
+        branch = f"{promotions:016x}"
+        former = (stream.replication_id, stream.offset)
         record = self._rules.begin_branch(node.copy, (epoch, node.volume.start_count), branch)
         copy = Copy(node.copy.writes, record, stream._replace(replication_id=branch, former=former))
         after = state.with_node(index, node._replace(copy=copy, is_stand_in=False))._replace(
@@ -201,7 +210,8 @@ class Model:
         )
 
     def _maybe_resume_offset(self, source: Copy, copy: Copy) -> int | None:
-        theirs, mine = source.stream, copy.stream
+        theirs = source.stream
+        mine = copy.stream
         former_id, branch_start = theirs.former
         is_former = mine.replication_id == former_id and mine.offset <= branch_start
         is_shared = mine.replication_id == theirs.replication_id or is_former
@@ -211,7 +221,8 @@ class Model:
         return branch_start if not is_new and self._rules.may_skip_to_branch(source, copy) else None
 
     def _resume(self, state: State, source: Copy, index: int, offset: int) -> Transition:
-        node, theirs = state.nodes[index], source.stream
+        node = state.nodes[index]
+        theirs = source.stream
         writes, record, mine = node.copy
         kept = mine.entries if offset == mine.offset else ()
         stream = Stream(theirs.replication_id, offset - len(kept), kept)
@@ -222,7 +233,9 @@ class Model:
         return Transition(f"psync {_NODE_NAMES[index]}", state.with_node(index, node), violation)
 
     def _full_sync(self, state: State, source: Copy, index: int) -> Transition:
-        node, old, violation = state.nodes[index], state.nodes[index].copy, None
+        node = state.nodes[index]
+        old = state.nodes[index].copy
+        violation = None
         kept = self._rules.writes_to_set_aside(source, old)
         copy = source._replace(stream=Stream(source.stream.replication_id, source.stream.offset))
         node = node._replace(copy=copy, link=Link.STREAMING, is_stand_in=False)

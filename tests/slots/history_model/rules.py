@@ -39,10 +39,8 @@ class Rules:
         )
 
     def writes_to_set_aside(self, source: Copy, copy: Copy) -> Writes:
-        theirs, mine = (
-            history_up_to(source.record.lineage, source.stream.offset),
-            copy.record.history_to_last_write,
-        )
+        theirs = history_up_to(source.record.lineage, source.stream.offset)
+        mine = copy.record.history_to_last_write
         if includes_all_writes(theirs, mine):
             return ()
         shared = common_prefix_offset(mine, theirs)

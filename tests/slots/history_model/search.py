@@ -32,7 +32,8 @@ def run_script(model: Model, script: str) -> set[State]:
     """Return the possible states after some moves. `settle` runs automation in every order."""
     states = {model.initial(_UNLIMITED)}
     for step in script.split(", "):
-        pending, states = states, set()
+        pending = states
+        states = set()
         while pending:
             state = pending.pop()
             moves = list(model.automatic_transitions(state))
@@ -52,7 +53,8 @@ def run_script(model: Model, script: str) -> set[State]:
 
 def explore(search: SearchSpec, rules: Rules) -> Outcome:
     """Visit the states in order of their number of faults, until one violates a check."""
-    model, is_strict = Model(search.setup, rules), search.setup.give_up == "never"
+    model = Model(search.setup, rules)
+    is_strict = search.setup.give_up == "never"
     queue: deque[tuple[State, _Path]] = deque(
         (state._replace(budget=search.budget), (script, None))
         for script in search.scripts

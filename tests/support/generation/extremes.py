@@ -98,7 +98,8 @@ def _rules_by_family() -> dict[str, list[Rule]]:
         # MIGRATE needs another server.
         if family and uses_values and spec.name != "MIGRATE":
             weight = 4 if Flag.DENYOOM in spec.flags else 2 if spec.is_write else 1
-            arguments, find = parse_arguments(spec.args_syntax), _extreme_vocabulary(family, spec)
+            arguments = parse_arguments(spec.args_syntax)
+            find = _extreme_vocabulary(family, spec)
             rule = Rule(
                 spec.full_name,
                 arguments,

@@ -28,9 +28,9 @@ MUTATED_PERCENT: Final = 7
 #: Arguments that few commands expect. Small positive numbers are omitted, because they could become
 #: a TTL that expires during a run.
 JUNK_ARGS: Final = (
-    *(b"", b"foo", b"-1", b"0", b"1.5", b"\xff\x00", b"+1 ", b" 3", b"0x10", b"nan", b"-inf"),
-    *(b"9223372036854775807", b"-9223372036854775809", b"18446744073709551616", b"-0", b"a\r\nb"),
-)
+    b"", b"foo", b"-1", b"0", b"1.5", b"\xff\x00", b"+1 ", b" 3", b"0x10", b"nan", b"-inf",
+    b"9223372036854775807", b"-9223372036854775809", b"18446744073709551616", b"-0", b"a\r\nb",
+)  # fmt: skip
 _OPTION_CHANCE: Final = 0.35
 #: How often an argument is repeated, if it can be.
 _REPEATS: Final = (1, 1, 2, 3, 4)

@@ -30,7 +30,13 @@ _BODIES: Final = (
     "for _, k in ipairs(keys) do redis.call('del', k) end return #keys",
 )
 _FLAG_SETS: Final = (
-    *("", "'no-writes'", "'allow-oom'", "'no-cluster', 'allow-stale'", "'NO-WRITES'", "'bad'", "1"),
+    "",
+    "'no-writes'",
+    "'allow-oom'",
+    "'no-cluster', 'allow-stale'",
+    "'NO-WRITES'",
+    "'bad'",
+    "1",
 )
 _LIBRARY_NAMES: Final = ("la", "lb", "lc", "l-d")
 
@@ -80,16 +86,36 @@ _REGISTRATION_ERRORS: Final = (
 FUNCTION_CODE: Final = (
     *_LIBRARY_SOURCES,
     *(b"#!lua name=la\n" + code.encode() for code in _REGISTRATION_ERRORS * 20),
-    *(b"", b"#!lua", b"#!lua name=la", b"#!lua\n", b"#!LUA name=la\nreturn", b"#!js name=la\n"),
-    *(b"#!lua name=la name=la\n", b"#!lua nam=la\n", b"#!lua 'name=la\n", b"x" * 50),
-    *(b"#!lua name=la\nreturn 1", b"#!lua name=la\nnot lua", b"#!lua name=la\nredis.call('ping')"),
-    *(b"#!lua name=la\nredis.register_function('f')", b"#!lua name=la\nlocal t = x"),
-    *(b"#!lua name=la\nredis.register_function{1}", b"#!lua name=la\nredis.log('x')"),
+    b"",
+    b"#!lua",
+    b"#!lua name=la",
+    b"#!lua\n",
+    b"#!LUA name=la\nreturn",
+    b"#!js name=la\n",
+    b"#!lua name=la name=la\n",
+    b"#!lua nam=la\n",
+    b"#!lua 'name=la\n",
+    b"x" * 50,
+    b"#!lua name=la\nreturn 1",
+    b"#!lua name=la\nnot lua",
+    b"#!lua name=la\nredis.call('ping')",
+    b"#!lua name=la\nredis.register_function('f')",
+    b"#!lua name=la\nlocal t = x",
+    b"#!lua name=la\nredis.register_function{1}",
+    b"#!lua name=la\nredis.log('x')",
 )
 
 _SHEBANGS: Final = (
-    *("", "", "#!lua\n", "#!lua flags=no-writes\n", "#!lua flags=allow-oom,no-cluster\n"),
-    *("#!lua flags=x\n", "#!lua name=x\n", "#!lua", "#!luajit\n", "#!lua 'flags=no-writes'\n"),
+    "",
+    "",
+    "#!lua\n",
+    "#!lua flags=no-writes\n",
+    "#!lua flags=allow-oom,no-cluster\n",
+    "#!lua flags=x\n",
+    "#!lua name=x\n",
+    "#!lua",
+    "#!luajit\n",
+    "#!lua 'flags=no-writes'\n",
 )
 SCRIPTS: Final = tuple(
     (shebang + body.replace("keys", "KEYS").replace("args", "ARGV")).encode()

@@ -18,9 +18,31 @@ from .requests import ArgumentGenerator, Command
 from .scripts import FUNCTION_CODE, SCRIPTS
 
 STRING_VALUES: Final = (
-    *(b"", b"0", b"1", b"-1", b"7", b"10000", b"OK", b"foo", b"foobar", b"ab\x00\xff\r\n"),
-    *(b"9223372036854775807", b"-9223372036854775808", b"9223372036854775808", b"1.5", b"3.0e3"),
-    *(b"1e400", b"inf", b"nan", b"007", b" 1", b"+5", b"x" * 44, b"y" * 45, b"z" * 300, b"-0"),
+    b"",
+    b"0",
+    b"1",
+    b"-1",
+    b"7",
+    b"10000",
+    b"OK",
+    b"foo",
+    b"foobar",
+    b"ab\x00\xff\r\n",
+    b"9223372036854775807",
+    b"-9223372036854775808",
+    b"9223372036854775808",
+    b"1.5",
+    b"3.0e3",
+    b"1e400",
+    b"inf",
+    b"nan",
+    b"007",
+    b" 1",
+    b"+5",
+    b"x" * 44,
+    b"y" * 45,
+    b"z" * 300,
+    b"-0",
 )
 _FAR_FUTURE_S: Final = 4_000_000_000
 
@@ -148,7 +170,8 @@ def _parse_values(text: str) -> tuple[bytes, ...]:
 def one_of_values(text: str) -> ArgumentGenerator:
     """Return a generator that draws one of the space-separated values in `text`."""
     usual, _, odd = text.partition(" / ")
-    often, seldom = _parse_values(usual), _parse_values(odd) if odd else _parse_values(usual)
+    often = _parse_values(usual)
+    seldom = _parse_values(odd) if odd else _parse_values(usual)
     return lambda random: [random.choice(often if random.random() < 0.93 else seldom)]
 
 

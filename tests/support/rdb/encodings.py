@@ -36,13 +36,32 @@ def listpack(*elements: bytes) -> bytes:
 
 
 _ZIPLIST_WITH_ALL_ENCODINGS = ziplist(
-    *(b"\x01a", b"\x40\x46" + b"b" * 70, b"\x80\0\0\0\x03ccc", b"\xc0\xff\xfe"),
-    *(b"\xd0\0\0\0\x80", b"\xe0" + pack("<q", -(2**40)), b"\xf0\0\0\x80", b"\xfe\x80", b"\xf1"),
-    *(b"\xfd", b"\x41\x2c" + b"d" * 300, b"\x00"),
+    b"\x01a",
+    b"\x40\x46" + b"b" * 70,
+    b"\x80\0\0\0\x03ccc",
+    b"\xc0\xff\xfe",
+    b"\xd0\0\0\0\x80",
+    b"\xe0" + pack("<q", -(2**40)),
+    b"\xf0\0\0\x80",
+    b"\xfe\x80",
+    b"\xf1",
+    b"\xfd",
+    b"\x41\x2c" + b"d" * 300,
+    b"\x00",
 )
 _EXPECTED_ZIPLIST_VALUES = [
-    *(b"a", b"b" * 70, b"ccc", b"-257", b"-2147483648", b"-1099511627776", b"-8388608", b"-128"),
-    *(b"0", b"12", b"d" * 300, b""),
+    b"a",
+    b"b" * 70,
+    b"ccc",
+    b"-257",
+    b"-2147483648",
+    b"-1099511627776",
+    b"-8388608",
+    b"-128",
+    b"0",
+    b"12",
+    b"d" * 300,
+    b"",
 ]
 
 #: Encodings that Redis 7.0 doesn't write, as (name, type number, body, expected value).

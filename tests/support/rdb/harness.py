@@ -188,8 +188,16 @@ def _random_zset(random: Random) -> ZSetValue:
     for _ in range(_random_count(random)):
         scores[random_byte_string(random)] = random.choice(
             (
-                *(0.0, -0.0, 1.5, inf, -inf, 1e300, 5e-324, random.random()),
-                *(float(random.randint(-(2**53), 2**53)), float(random.randrange(100))),
+                0.0,
+                -0.0,
+                1.5,
+                inf,
+                -inf,
+                1e300,
+                5e-324,
+                random.random(),
+                float(random.randint(-(2**53), 2**53)),
+                float(random.randrange(100)),
             )
         )
     return ZSetValue(scores)

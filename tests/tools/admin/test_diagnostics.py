@@ -32,7 +32,8 @@ def test_check_reports_dead_primary_as_single_problem(cluster: LocalCluster) -> 
 
 
 def test_cluster_info_falls_back_to_next_address_if_first_is_down(cluster: LocalCluster) -> None:
-    lost, alive = cluster.nodes[0].address, cluster.nodes[1].address
+    lost = cluster.nodes[0].address
+    alive = cluster.nodes[1].address
     assert alive in run_admin("info", lost, alive).assert_exit_code(1).out
 
 

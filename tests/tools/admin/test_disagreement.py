@@ -17,7 +17,8 @@ from clustrio.tools.admin.waiting import wait_for_agreement
 
 from ...support.admin_commands import new_cluster
 
-PRIMARY_ID, REPLICA_ID = "a" * 40, "b" * 40
+PRIMARY_ID = "a" * 40
+REPLICA_ID = "b" * 40
 MAJORITY_VIEW: TopologySignature = ((PRIMARY_ID, None, "0-99"), (REPLICA_ID, PRIMARY_ID, ""))
 
 

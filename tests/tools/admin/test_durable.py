@@ -129,10 +129,8 @@ def test_durable_shard_suggests_takeover_only_if_no_election_can_succeed() -> No
 
 
 def test_top_shows_in_sync_count_and_missing_lease_of_durable_shards() -> None:
-    healthy, leaderless = (
-        make_shard(make_primary(3)),
-        make_shard(make_member(2, slave_repl_offset=9)),
-    )
+    healthy = make_shard(make_primary(3))
+    leaderless = make_shard(make_member(2, slave_repl_offset=9))
     board = Dashboard()
     board.update(
         [

@@ -241,7 +241,8 @@ def test_fix_dry_run_lists_repairs_without_applying_them(cluster: LocalCluster) 
 
 def test_fix_and_reshard_refuse_to_run_with_unreachable_primary() -> None:
     with new_cluster("redis") as cluster:
-        address, second = cluster.nodes[0].address, cluster.nodes[1].address
+        address = cluster.nodes[0].address
+        second = cluster.nodes[1].address
         cluster.kill(3)
         found = run_admin("check", address, "--json").assert_exit_code(1).document
         assert "unreachable" in [problem["kind"] for problem in found["problems"]]

@@ -167,7 +167,8 @@ def test_check_suggests_creating_cluster_for_unconfigured_node(operator: HintRun
 @pytest.mark.slow
 def test_command_suggested_by_check_forgets_dead_replica(operator: HintRunner) -> None:
     with make_cluster(1, 1) as cluster:
-        seed, lost = cluster.node(1).address, cluster.kill(2).node
+        seed = cluster.node(1).address
+        lost = cluster.kill(2).node
         found = operator.run("check", seed).assert_exit_code(1)
         assert f"start {lost.address} again; if it is permanently lost" in found.out
         forgotten = (
@@ -315,7 +316,8 @@ def test_hint_of_interrupted_reshard_moves_only_remaining_slots(
     monkeypatch: pytest.MonkeyPatch,
     failure: Exception,
 ) -> None:
-    move_slot, target = SlotMover.move_slot, shared_cluster.node(2)
+    move_slot = SlotMover.move_slot
+    target = shared_cluster.node(2)
     before = len(target.myself().slots)
 
     def move_three(mover: SlotMover, *arguments: object) -> None:

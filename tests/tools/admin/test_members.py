@@ -66,7 +66,8 @@ def new_node(kind: str) -> Iterator[Node]:
 
 def test_add_node_reshard_and_del_node_keep_all_keys(cluster: LocalCluster, new_node: Node) -> None:
     written = write_keys(cluster, 300)
-    address, new = cluster.nodes[0].address, new_node.address
+    address = cluster.nodes[0].address
+    new = new_node.address
     dry = run_admin("add-node", new, address, "--dry-run", "--json").assert_exit_code().document
     assert dry["role"] == "primary"
     joined = run_admin("add-node", new, address, "--json").assert_exit_code().document
@@ -98,7 +99,8 @@ def test_replica_can_be_added_moved_to_another_primary_and_deleted(
     cluster: LocalCluster, new_node: Node
 ) -> None:
     write_keys(cluster, 50)
-    address, new = cluster.nodes[0].address, new_node.address
+    address = cluster.nodes[0].address
+    new = new_node.address
     args = ("--cluster-slave", "--cluster-master-id", cluster.nodes[1].node_id)
     joined = run_admin("add-node", new, address, *args, "--json").assert_exit_code().document
     assert joined["primary"] == cluster.nodes[1].address

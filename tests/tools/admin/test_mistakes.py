@@ -125,7 +125,8 @@ def test_mistaken_arguments_lose_nothing_and_refusals_suggest_a_next_step(
 def test_number_does_not_select_node_whose_id_starts_with_it(
     cluster: LocalCluster, operator: HintRunner
 ) -> None:
-    seed, node_id = cluster.addresses[0], cluster.node(3).node_id
+    seed = cluster.addresses[0]
+    node_id = cluster.node(3).node_id
     assert "no node matches" in operator.run("failover", seed, node_id[:5], "--dry-run").err
     operator.run("failover", seed, node_id[:6], "--dry-run").assert_exit_code()
 

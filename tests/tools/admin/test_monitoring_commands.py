@@ -107,7 +107,8 @@ def test_bigkeys_and_hotkeys_find_keys_across_all_shards(cluster: LocalCluster) 
         address = cluster.nodes[0].address
         found = run_admin("bigkeys", address, "--top", 2, "--json").assert_exit_code().document
         assert found["keys"] == 61
-        strings, lists = found["types"]["string"], found["types"]["list"]
+        strings = found["types"]["string"]
+        lists = found["types"]["list"]
         assert strings["biggest"][0]["key"] == "big"
         assert strings["biggest"][0]["size"] == 5000
         assert strings["biggest"][0]["node"] == cluster.primary_of("big").address

@@ -86,7 +86,8 @@ def test_reshard_and_rebalance_move_slots_with_their_keys(cluster: LocalCluster)
 
 @pytest.mark.ci_cases("mixed")
 def test_reshard_with_slot_ranges_or_until_is_idempotent(cluster: LocalCluster) -> None:
-    address, target = cluster.nodes[0].address, cluster.nodes[2].address
+    address = cluster.nodes[0].address
+    target = cluster.nodes[2].address
     args = ("reshard", address, "--to", target, "--yes", "--json")
     assert (
         run_admin(*args, "--slot-ranges", "0-9,40").assert_exit_code().document["slots_moved"] == 11

@@ -56,9 +56,7 @@ def test_prune_protects_last_backup_before_data_loss_or_cluster_change(
     for name, text in zip(BACKUP_NAMES, manifests, strict=False):
         (tmp_path / name).mkdir()
         (tmp_path / name / "nodes.json").write_text(text)
-    latest, expected = (
-        BACKUP_NAMES[len(manifests) - 1],
-        [BACKUP_NAMES[index] for index in protected],
-    )
+    latest = BACKUP_NAMES[len(manifests) - 1]
+    expected = [BACKUP_NAMES[index] for index in protected]
     assert sorted(prune_backups(Directory(tmp_path), 1, latest).kept_backup_reasons) == expected
     assert sorted(path.name for path in tmp_path.iterdir()) == [*expected, latest]

@@ -156,7 +156,8 @@ def test_data_browser_console_autocompletes_and_blocks_writes_while_locked(
 
 @pytest.mark.nightly
 def test_data_browser_abbreviates_long_key_names_and_deletes_by_pattern(browser: Browser) -> None:
-    prefix, tile = ":1:django.contrib.sessions.cache", ".tile[title*=django]"
+    prefix = ":1:django.contrib.sessions.cache"
+    tile = ".tile[title*=django]"
     with Server() as server:
         client = server.client(socket_timeout=120)
         client.mset({f"{prefix}{number}x": "x" * 200 for number in range(60)})

@@ -11,7 +11,8 @@ from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.browse.nodes import Node, NodePool
 
-FIRST_ADDRESS, SECOND_ADDRESS = Address("10.0.0.1", 7000), Address("10.0.0.2", 7000)
+FIRST_ADDRESS = Address("10.0.0.1", 7000)
+SECOND_ADDRESS = Address("10.0.0.2", 7000)
 GET_COMMAND = ("GET", "key")
 
 

@@ -200,7 +200,8 @@ def test_data_browser_shows_restricted_acl_user_only_permitted_data(
     client.call("ACL", "SETUSER", "few", "on", ">a@b", "~l*", "+@read", "+@connection", "-memory")
     access = evolve(CONNECTION_OPTIONS, user="few", password="a@b")
     with contextlib.closing(DataView([address_of(client)], access)) as view:
-        activity, memory = request_view(view, "activity"), request_view(view, "memory")
+        activity = request_view(view, "activity")
+        memory = request_view(view, "memory")
         assert "refuses INFO" in activity["notes"][0]
         assert "refuses SLOWLOG" in activity["slow"]["note"]
         assert [each["pattern"] for each in memory["patterns"]] == ["list"]

@@ -19,7 +19,8 @@ _TIMEOUT_S: Final = 60.0
 
 async def _run_clients(url: str, key: str, clients: int, hangs: bool) -> None:
     """Request one value from many clients, and print the numbers of correct replies and loads."""
-    correct_count = load_count = 0
+    correct_count = 0
+    load_count = 0
     async with Cache(url, timeout="1m") as cache:
 
         @cache.of("shared:{key}", ttl="1h", stale="1h")

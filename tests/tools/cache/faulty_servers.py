@@ -55,7 +55,8 @@ def deploy(kind: str) -> Iterator[Deployment]:
 
 def _ring(servers: list[Server]) -> Deployment:
     names = [f"{server.host}:{server.port}" for server in servers]
-    ring, target = Ring(dict.fromkeys(names, 1.0)), servers[0]
+    ring = Ring(dict.fromkeys(names, 1.0))
+    target = servers[0]
 
     def inject(fault: str, keys: list[bytes]) -> None:
         getattr(target, fault)(**_ARGUMENTS.get(fault, {}))
@@ -94,8 +95,10 @@ def _sentinel(group: LocalSentinel) -> Deployment:
 
 
 def _cluster(cluster: LocalCluster, quorum: int) -> Deployment:
-    target, replica = cluster.node(2), cluster.node(5)
-    slots, target_id = target.myself().slots, target.node_id
+    target = cluster.node(2)
+    replica = cluster.node(5)
+    slots = target.myself().slots
+    target_id = target.node_id
     cluster.wait_for_ok()
 
     def inject(fault: str, keys: list[bytes]) -> None:

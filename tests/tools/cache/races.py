@@ -19,7 +19,8 @@ async def count_stale_reads(caches: Sequence[Cache], name: str, reads: int) -> i
     Other tasks continuously load and invalidate the same few keys. Each cache represents a process.
     """
     rng = random.Random(name)
-    rows, deleted = [0] * _KEY_COUNT, [0] * _KEY_COUNT
+    rows = [0] * _KEY_COUNT
+    deleted = [0] * _KEY_COUNT
     old = 0
 
     async def load(key: int) -> int:

@@ -12,7 +12,8 @@ from clustrio.tools.cache.storage.batches import LoadBatcher
 
 async def test_concurrent_cache_loads_are_combined_into_one_batch() -> None:
     requested_batches: list[list[object]] = []
-    started, may_finish = trio.Event(), trio.Event()
+    started = trio.Event()
+    may_finish = trio.Event()
 
     async def load(ids: list[object]) -> Mapping[object, object]:
         requested_batches.append(list(ids))

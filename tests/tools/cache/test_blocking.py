@@ -104,7 +104,8 @@ def test_blocking_cache_supports_load_many_and_write_behind(url: str) -> None:
 
 
 def test_blocking_cache_applies_valid_ids_and_outbox_added_after_first_use(url: str) -> None:
-    rows, table = {1: "one", 2: "two"}, dict[int, str]()
+    rows = {1: "one", 2: "two"}
+    table = dict[int, str]()
     with open_blocking_cache(url) as cache:
 
         @cache.of("late row:{id}", ttl="1h")
@@ -168,7 +169,9 @@ def test_blocking_cache_reconnects_and_drops_local_copies_after_fork() -> None:
 def test_fork_waits_until_another_thread_has_started_the_event_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    is_starting, is_forking, enter = Event(), Event(), CacheState.__aenter__
+    is_starting = Event()
+    is_forking = Event()
+    enter = CacheState.__aenter__
 
     async def enter_slowly(self: CacheState) -> None:
         is_starting.set()
@@ -211,7 +214,8 @@ sys.exit(os.wait()[1] != 0)
 
 
 def test_log_handler_that_calls_the_cache_does_not_deadlock_closing_it() -> None:
-    cache, errors = Cache("redis://127.0.0.1:1", timeout="10ms"), list[str]()
+    cache = Cache("redis://127.0.0.1:1", timeout="10ms")
+    errors = list[str]()
 
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:

@@ -216,7 +216,8 @@ def test_local_copy_is_dropped_on_watched_key_change_or_expiry(
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now))
     monkeypatch.setattr(skipped_time, "skipped_s", 0.0)
     copies = LocalCopies(10.0, 2)
-    key, tag = watches.watch_key(b"key"), watches.watch_key(b"tag")
+    key = watches.watch_key(b"key")
+    tag = watches.watch_key(b"tag")
     copies.store(("a",), 1, 99.0, [key, tag])
     copies.store(("b",), 2, 5.0, [key])
     now = 4.9

@@ -104,7 +104,8 @@ async def test_cache_is_bypassed_if_server_resets_connection_in_tls_handshake() 
 
 
 async def test_task_spawned_by_cache_loader_can_request_same_key_later(url: str) -> None:
-    is_loaded, answered = trio.Event(), trio.Event()
+    is_loaded = trio.Event()
+    answered = trio.Event()
     async with Cache(url, timeout="1m") as cache, trio.open_nursery() as nursery:
 
         @cache.of("later:{id}", ttl="1m")
@@ -126,7 +127,8 @@ async def test_task_spawned_by_cache_loader_can_request_same_key_later(url: str)
 def test_loader_stops_using_an_ignored_argument_before_its_cancelled_caller_continues(
     url: str, backend: str
 ) -> None:
-    cache, in_use = Cache(url, timeout="1m"), set[str]()
+    cache = Cache(url, timeout="1m")
+    in_use = set[str]()
 
     @cache.of(backend + " borrowed")
     async def value(_session: str) -> str:
@@ -160,7 +162,8 @@ def test_loader_stops_using_an_ignored_argument_before_its_cancelled_caller_cont
 
 
 def test_loader_can_clean_up_after_asyncio_has_cancelled_its_caller(url: str) -> None:
-    cache, events = Cache(url, timeout="1m"), list[str]()
+    cache = Cache(url, timeout="1m")
+    events = list[str]()
 
     async def main() -> None:
         @cache.of("cleanup")
@@ -185,7 +188,8 @@ def test_loader_can_clean_up_after_asyncio_has_cancelled_its_caller(url: str) ->
 
 
 async def test_queued_load_does_not_start_after_its_caller_is_cancelled(cache: Cache) -> None:
-    started, may_finish = list[int](), trio.Event()
+    started = list[int]()
+    may_finish = trio.Event()
 
     @cache.of("queued:{id}", max_concurrent_loads=1)
     async def value(id: int) -> int:

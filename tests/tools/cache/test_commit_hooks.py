@@ -129,7 +129,8 @@ async def test_cache_outbox_invalidates_listed_keys_and_tags(cache: Cache) -> No
         return dict(table)
 
     assert await text.get_many([1, 2]) == {1: "old", 2: "old"}
-    rows[1] = rows[2] = "new"
+    rows[1] = "new"
+    rows[2] = "new"
     table[5] = text.key(1)
     await wait_for_value(text, 1, "new")
     assert await text(2) == "old"

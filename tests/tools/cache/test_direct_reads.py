@@ -33,7 +33,8 @@ UntilDirect = Callable[[Callable[[], object], object], None]
 
 @pytest.fixture
 def until_direct(monkeypatch: pytest.MonkeyPatch) -> UntilDirect:
-    calls, call = list[object](), BackgroundLoop.call
+    calls = list[object]()
+    call = BackgroundLoop.call
 
     def record(*args: Any, **options: Any) -> object:
         calls.append(args)
@@ -88,7 +89,8 @@ def test_hits_are_served_in_the_calling_thread_and_see_every_invalidation(
 def test_direct_hits_work_with_tls_password_and_database(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, until_direct: UntilDirect
 ) -> None:
-    certificates, reserved = Certificates(tmp_path), reserve_port()
+    certificates = Certificates(tmp_path)
+    reserved = reserve_port()
     monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
     options = dict(line.split(" ", 1) for line in certificates.lines())
     options |= {"tls-port": str(reserved.port), "tls-auth-clients": "no", "requirepass": "secret"}
@@ -215,7 +217,8 @@ def test_hung_server_costs_each_thread_one_slow_call(
 def test_batches_take_one_request_per_node_and_follow_redirects(
     until_direct: UntilDirect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    batches, call = list[int](), ServerLink.call
+    batches = list[int]()
+    call = ServerLink.call
 
     async def record(link: ServerLink, *commands: Any) -> Any:
         batches.extend([len(commands)] * (commands[0][0] == "SET"))

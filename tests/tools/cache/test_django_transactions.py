@@ -129,7 +129,8 @@ def test_background_refresh_releases_django_connections_and_its_flask_context(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     configure_django()
-    app, released = Flask("shop"), list[str]()
+    app = Flask("shop")
+    released = list[str]()
     app.teardown_appcontext(lambda error: released.append("flask"))
     monkeypatch.setattr(connections, "close_all", lambda: released.append("django"))
     with Cache("memory:", timeout="1m") as cache, app.app_context():

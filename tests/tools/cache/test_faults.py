@@ -33,14 +33,17 @@ class Application:
     def __init__(
         self, cache: Cache, portal: BlockingPortal | None, is_on_target: Callable[[bytes], bool]
     ) -> None:
-        self.cache, self.portal, self.is_on_target = cache, portal, is_on_target
+        self.cache = cache
+        self.portal = portal
+        self.is_on_target = is_on_target
         self.api: Any = cache if portal else cache.blocking
         self.rows = defaultdict[str, int](int)
         self.loads = Counter[str]()
         self.functions: dict[str, Any] = {}
         self.ids: dict[str, int] = {}
         self.target_keys: list[bytes] = []
-        self.fence = self.queued = 0
+        self.fence = 0
+        self.queued = 0
         self.has_other_shards = not all(is_on_target(b"%d" % number) for number in range(99))
         self.tag = str(self.find_id("tag:{}".format))
         self.lock_name = str(self.find_id(str))
@@ -78,7 +81,8 @@ class Application:
         # A write-behind function only uses 16 slots, all of which can miss a server of the ring.
         for attempt in itertools.count():
             decorate: Any = self.cache.of(f"{name}{attempt}:{{id}}", ttl="1h", **options)
-            function = self.functions[name] = decorate(load_async if self.portal else load)
+            function = decorate(load_async if self.portal else load)
+            self.functions[name] = function
             function.writer(behind=behind)(save_async if self.portal else save)
             with suppress(StopIteration):
                 self.ids[name] = self.find_id(function.key, on_target)

@@ -94,7 +94,8 @@ def test_django_cache_lock_is_exclusive_and_detects_lost_ownership(url: str) -> 
 
 def test_django_cache_honors_ignore_exceptions_and_warns_of_ignored_options() -> None:
     configure_django()
-    url, options = "unix:///nonexistent/socket", {"SOCKET_TIMEOUT": 0.05}
+    url = "unix:///nonexistent/socket"
+    options = {"SOCKET_TIMEOUT": 0.05}
     with pytest.raises(UnavailableError):
         DjangoCache(url, {"OPTIONS": options}).get("a")
     cache = DjangoCache(url, {"OPTIONS": {**options, "IGNORE_EXCEPTIONS": True}})

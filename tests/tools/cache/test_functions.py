@@ -79,7 +79,8 @@ async def test_cached_function_works_on_asyncio(url: str) -> None:
 
 async def test_value_invalidated_during_its_load_is_not_stored(url: str) -> None:
     rows = {1: "old"}
-    started, may_finish = trio.Event(), trio.Event()
+    started = trio.Event()
+    may_finish = trio.Event()
     async with open_cache(url) as cache, open_cache(url) as other, trio.open_nursery() as nursery:
 
         @cache.of("overtaken:{id}", ttl="1m")
@@ -224,7 +225,8 @@ async def test_early_refresh_reloads_value_before_it_expires(cache: Cache) -> No
 
 
 async def test_closing_cache_does_not_interrupt_a_callers_own_call(url: str) -> None:
-    started, is_closed = trio.Event(), trio.Event()
+    started = trio.Event()
+    is_closed = trio.Event()
 
     async def load(id: int) -> int:
         started.set()
@@ -256,7 +258,8 @@ async def test_retry_delay_only_applies_to_refreshes(cache: Cache) -> None:
 
 
 async def test_hard_timeout_limits_waiting_for_others_but_not_the_own_call(cache: Cache) -> None:
-    started, may_finish = trio.Event(), trio.Event()
+    started = trio.Event()
+    may_finish = trio.Event()
 
     @cache.of("hard:{id}", hard_timeout=0, max_concurrent_loads=1)
     async def value(id: int) -> int:
@@ -306,7 +309,8 @@ async def test_invalidate_tag_invalidates_exactly_values_with_that_tag(
 
 
 async def test_invalidate_tag_during_load_discards_loaded_value(url: str) -> None:
-    started, may_finish = trio.Event(), trio.Event()
+    started = trio.Event()
+    may_finish = trio.Event()
     async with open_cache(url) as cache, trio.open_nursery() as nursery:
 
         @cache.of("late:{id}", ttl="1m", tags=["late"])

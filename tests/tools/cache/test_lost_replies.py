@@ -51,8 +51,11 @@ class Application:
     """Uses every feature of a cache, with keys that no other instance uses."""
 
     def __init__(self, cache: Cache, objects: ObjectStore, name: str) -> None:
-        self.cache, self.objects, self.name = cache, objects, name
-        self.counter, self.board = cache.counter(name), cache.leaderboard(name, reset_every="999w")
+        self.cache = cache
+        self.objects = objects
+        self.name = name
+        self.counter = cache.counter(name)
+        self.board = cache.leaderboard(name, reset_every="999w")
         self.limits = {
             each: cache.rate_limit(name + each, "10/1d", algorithm=each)
             for each in get_args(Algorithm)
@@ -169,13 +172,11 @@ OPERATIONS: dict[str, Operation] = {
 }
 #: The operations that can't be repeated. All others must hide a lost reply.
 NON_IDEMPOTENT_OPERATIONS = (
-    *(
-        "Cache.rate_limit",
-        "Counter.add",
-        "Leaderboard.add",
-        "ObjectStore.increment",
-        "ObjectStore.set only_new",
-    ),
+    "Cache.rate_limit",
+    "Counter.add",
+    "Leaderboard.add",
+    "ObjectStore.increment",
+    "ObjectStore.set only_new",
 )
 
 
@@ -200,7 +201,8 @@ def objects() -> Iterator[ObjectStore]:
 async def test_cache_operation_takes_effect_once_if_reply_is_lost(
     is_clustrio: bool, objects: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    network, numbers = ReplyDropper(monkeypatch, is_clustrio=is_clustrio), itertools.count()
+    network = ReplyDropper(monkeypatch, is_clustrio=is_clustrio)
+    numbers = itertools.count()
 
     async def run(operation: Operation, lost: int) -> tuple[bool, object, object]:
         """Return whether the reply was lost, the operation's result, and the final state."""
@@ -213,7 +215,8 @@ async def test_cache_operation_takes_effect_once_if_reply_is_lost(
             result = await operation(app)
         except CacheError as failure:
             result = type(failure)
-        was_lost, network.requests_until_drop = network.requests_until_drop <= 0, -1
+        was_lost = network.requests_until_drop <= 0
+        network.requests_until_drop = -1
         return was_lost, result, await app.state()
 
     problems = []

@@ -107,7 +107,8 @@ class Run:
         finally:
             self.running.remove(caller)
         if (error := self.program.errors[caller]) is not None:
-            self.calls[caller] = failure = error(caller)
+            failure = error(caller)
+            self.calls[caller] = failure
             raise failure
         self.calls[caller] = caller
 
@@ -144,7 +145,8 @@ class Run:
 @types.coroutine
 def stepping(call: Any, step: Callable[[], None]) -> Generator[Any, Any, Any]:
     """Await a coroutine, and call `step` whenever it's suspended."""
-    resume, argument = call.send, None
+    resume = call.send
+    argument = None
     while True:
         try:
             request = resume(argument)
@@ -154,7 +156,8 @@ def stepping(call: Any, step: Callable[[], None]) -> Generator[Any, Any, Any]:
         try:
             resume, argument = call.send, (yield request)
         except BaseException as error:
-            resume, argument = call.throw, error
+            resume = call.throw
+            argument = error
 
 
 RUNS: Final = dict[int, Run]()
@@ -218,7 +221,8 @@ def call_in_threads(run: Run, functions: Sequence[Any]) -> None:
 
 @contextmanager
 def outage_after(requests: int | None) -> Iterator[None]:
-    counter, send = itertools.count(), ServerConnections.call
+    counter = itertools.count()
+    send = ServerConnections.call
 
     async def call(servers: ServerConnections, *args: Any, **kwargs: Any) -> Any:
         loops[servers] = current_loop()

@@ -266,8 +266,23 @@ NOON_IN_TOKYO = NOON.astimezone(timezone(timedelta(hours=9)))
 #: Values that are equal to each other, or that look alike.
 ARGUMENTS = strategies.sampled_from(
     [
-        *(1, True, 1.0, Decimal(1), Decimal("1.0"), "1", b"1", UUID(int=1), None, "None"),
-        *((1,), (True,), [1], NOON, NOON_IN_TOKYO, Row(1, 1), Row(1, 2)),
+        1,
+        True,
+        1.0,
+        Decimal(1),
+        Decimal("1.0"),
+        "1",
+        b"1",
+        UUID(int=1),
+        None,
+        "None",
+        (1,),
+        (True,),
+        [1],
+        NOON,
+        NOON_IN_TOKYO,
+        Row(1, 1),
+        Row(1, 2),
     ]
 )
 
@@ -374,7 +389,8 @@ async def test_invalidate_all_and_clear_delete_only_their_own_cache_entries(url:
         posts = cache.of("user:{id}:posts", ttl="1h")(identity)
         await user.warm(range(20))
         await posts.warm(range(20))
-        store, foreign = cache._cache_state.store, b"all*:user:foreign"
+        store = cache._cache_state.store
+        foreign = b"all*:user:foreign"
         await store.call(foreign, ["SET", foreign, "data"])
 
         await user.invalidate_all()
@@ -392,7 +408,8 @@ async def test_invalidate_all_discards_result_of_load_in_progress(cache: Cache) 
 
     @cache.of(ttl="1h")
     async def text(id: int) -> str:
-        found, rows[id] = rows[id], "new"
+        found = rows[id]
+        rows[id] = "new"
         if found == "old":
             await text.invalidate_all()
         return found

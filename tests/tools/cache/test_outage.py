@@ -168,7 +168,8 @@ class DelayedWaitLink:
 
 async def test_cancelled_caller_does_not_abort_wait_command_shared_with_others() -> None:
     link = DelayedWaitLink()
-    counts, scopes = [], [trio.CancelScope() for _ in range(4)]
+    counts = []
+    scopes = [trio.CancelScope() for _ in range(4)]
     async with anyio.create_task_group() as tasks:
         servers = ServerConnections(tasks, ["redis://shared"], 1.0, KeyWatches())
 
@@ -244,7 +245,8 @@ async def test_callers_only_wait_until_outage_is_detected(
 
 
 async def test_outage_keeps_load_limit_and_leaves_no_task_per_failed_lock() -> None:
-    started, may_finish = list[int](), trio.Event()
+    started = list[int]()
+    may_finish = trio.Event()
     async with Cache("redis://127.0.0.1:1", timeout="10ms") as cache:
 
         @cache.of("k:{id}", max_concurrent_loads=3)
@@ -289,7 +291,9 @@ async def test_call_to_failed_shard_lets_other_tasks_run() -> None:
 
 def test_hits_resume_in_loop_that_only_runs_during_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     with Server() as server, asyncio.Runner() as runner:
-        cache, real_time, paused_s = Cache(server.url), runner.get_loop().time, 0
+        cache = Cache(server.url)
+        real_time = runner.get_loop().time
+        paused_s = 0
         monkeypatch.setattr(runner.get_loop(), "time", lambda: real_time() + paused_s)
         runner.run(cache.set("k", 1))
         server.disconnect()

@@ -53,7 +53,8 @@ def _encode_ids(ids: range) -> list[bytes]:
 
 @pytest.mark.slow
 async def test_max_concurrent_loads_limits_running_loaders(cache: Cache) -> None:
-    running = peak = 0
+    running = 0
+    peak = 0
 
     @cache.of("limited:{id}", ttl="1h", max_concurrent_loads=3)
     async def value(id: int) -> int:
@@ -107,7 +108,8 @@ async def test_valid_ids_filter_avoids_most_loads_of_nonexistent_ids(cache: Cach
         return rows
 
     await wait_for_source(value, -1, "no such id")
-    before, requests = value.stats.loads, await total_commands_processed(cache)
+    before = value.stats.loads
+    requests = await total_commands_processed(cache)
     for id in range(5_000, 7_000):
         assert await value(id) is ABSENT
     assert value.stats.loads - before < 60
@@ -140,7 +142,8 @@ async def test_valid_ids_filter_keeps_new_ids_despite_client_clock_skew(
 
 @pytest.mark.slow
 async def test_recursive_loads_do_not_deadlock_on_max_concurrent_loads(cache: Cache) -> None:
-    running = peak = 0
+    running = 0
+    peak = 0
 
     @cache.of("path:{id}", ttl="1h", max_concurrent_loads=3, hard_timeout="50s")
     async def path(id: int) -> str:

@@ -24,7 +24,8 @@ async def test_redlock_is_exclusive_with_majority_and_is_lost_without_it() -> No
                 return [await opened.enter_async_context(Cache(url)) for url in urls]
 
             ours, theirs = await open_all(), await open_all()
-            holders = peak = 0
+            holders = 0
+            peak = 0
 
             async def work(caches: list[Cache]) -> None:
                 nonlocal holders, peak

@@ -38,10 +38,8 @@ def test_thousand_cache_clients_in_two_processes_trigger_one_load(url: str) -> N
 
 @pytest.mark.ci_cases("cluster")
 def test_waiting_process_takes_over_load_when_loading_process_is_killed(url: str) -> None:
-    loader, others = (
-        ClientProcess(url, "killed", 1, "hangs"),
-        ClientProcess(url, "killed", 50),
-    )
+    loader = ClientProcess(url, "killed", 1, "hangs")
+    others = ClientProcess(url, "killed", 50)
     with running_client_processes(loader, others):
         loader.start_requests()
         assert loader.read_output_line() == "loading"

@@ -17,7 +17,8 @@ from .polling import wait_until
 async def test_tag_invalidated_between_check_and_store_discards_loaded_value(
     monkeypatch: pytest.MonkeyPatch, local: str | None, is_batch: bool
 ) -> None:
-    has_checked, may_fill = trio.Event(), trio.Event()
+    has_checked = trio.Event()
+    may_fill = trio.Event()
     generations = Store.tag_generations
 
     async def delayed(store: Store, tags: Iterable[str], began_at: float) -> object:

@@ -241,7 +241,8 @@ async def test_async_methods_can_be_cached(cache: Cache) -> None:
         async def own(self, id: int) -> str:
             return f"{self.tenant} {id}"
 
-    ann, bob = Shop("ann"), Shop("bob")
+    ann = Shop("ann")
+    bob = Shop("bob")
     for _ in range(3):
         assert [await ann.shared(1), await bob.shared(id=1)] == ["ann 1", "ann 1"]
         assert [await ann.own(1), await bob.own(1)] == ["ann 1", "bob 1"]
@@ -289,7 +290,8 @@ def test_class_methods_can_be_cached_with_either_order_of_decorators(base: Any) 
             pass
 
         for name in ("inner", "outer"):
-            shop, outlet = getattr(Shop, name), getattr(Outlet(), name)
+            shop = getattr(Shop, name)
+            outlet = getattr(Outlet(), name)
             assert (shop(7), outlet(7)) == ("Shop 7", "Outlet 7")
             outlet.invalidate(7)
             assert (shop(7), outlet(7), shop.stats.loads) == ("Shop 7", "Outlet 7", 3)

@@ -161,7 +161,8 @@ def test_convergence_checker_flags_diverged_replicas_and_unconverged_cluster() -
     assert [finding.checker for finding in check_convergence(run_history)] == [
         "replica-consistency"
     ]
-    run_history.converged_ms, run_history.convergence_error = None, "n1 sees nobody"
+    run_history.converged_ms = None
+    run_history.convergence_error = "n1 sees nobody"
     assert [finding.checker for finding in check_convergence(run_history)] == [
         "convergence",
         "replica-consistency",

@@ -174,7 +174,8 @@ def test_quick_chaos_plan_is_shorter_but_keeps_fault_durations() -> None:
 def test_chaos_compare_writes_markdown_and_json_tables(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    table, directory = tmp_path / "table.json", tmp_path / "runs"
+    table = tmp_path / "table.json"
+    directory = tmp_path / "runs"
     arguments = ["baseline", "--duration", "1", "--rounds", "1", "--server", CLUSTRIO_SERVER_NAME]
     # On a busy machine, even a run without faults may violate a guarantee. The table is written in
     # either case.

@@ -49,7 +49,8 @@ def inject_faults(cluster: LocalCluster, outages_s: list[float]) -> None:
     keys = [key_served_by(node) for node in cluster.current_primaries()]
     time.sleep(SETTLE_S)
     for number in range(FAULTS_PER_CLUSTER):
-        key, is_dead = keys[number % len(keys)], number % 2 == 0
+        key = keys[number % len(keys)]
+        is_dead = number % 2 == 0
         primary = cluster.primary_of(key)
         (replica,) = cluster.replicas_of(primary)
         with closing(primary.connect(timeout_s=60)) as old_connection:
@@ -91,7 +92,8 @@ def record_history(seed: int) -> tuple[History, list[float]]:
 @pytest.mark.parametrize("number", range(CLUSTER_COUNT))
 def test_durable_shards_stay_linearizable_when_machines_stop(number: int, tmp_path: Path) -> None:
     history, outages_s = run_in_namespace(partial(record_history, number))
-    verdict, lines = check_history(history), history_to_edn_lines(history)
+    verdict = check_history(history)
+    lines = history_to_edn_lines(history)
     print(f"{len(lines) // 2} operations; outages: {[round(each, 1) for each in outages_s]}")
     assert verdict.violations == []
     # The availability probes also write, but they aren't checked for linearizability.

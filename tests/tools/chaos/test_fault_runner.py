@@ -191,7 +191,8 @@ def test_migrate_fault_skips_slot_of_unfinished_migration(
 ) -> None:
     recorder = HistoryRecorder(History(Plan("x")), [])
     runner = FaultRunner(Plan("x"), cluster, recorder, list)
-    moves, may_fail = list[tuple[int, int]](), threading.Event()
+    moves = list[tuple[int, int]]()
+    may_fail = threading.Event()
 
     def migrate(slots: set[int], target: Node) -> int:
         moves.extend((slot, target.number) for slot in slots)

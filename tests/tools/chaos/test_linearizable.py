@@ -19,7 +19,9 @@ from clustrio.tools.chaos.history import OUTCOME_FAIL, OUTCOME_UNKNOWN
 
 from .histories import final_read, make_history, read_op, write_op
 
-YES, NO, UNKNOWN = SearchResult.LINEARIZABLE, SearchResult.NOT_LINEARIZABLE, SearchResult.UNKNOWN
+YES = SearchResult.LINEARIZABLE
+NO = SearchResult.NOT_LINEARIZABLE
+UNKNOWN = SearchResult.UNKNOWN
 
 
 def write_call(start: float, end: float, value: int) -> TimedCall:

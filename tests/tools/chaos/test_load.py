@@ -20,7 +20,8 @@ def test_chaos_load_records_request_that_completes_after_clients_stop(
 ) -> None:
     """On a stalled machine, a reply may arrive long after the operation timeout."""
     answered = 0
-    is_busy, may_answer = threading.Event(), threading.Event()
+    is_busy = threading.Event()
+    may_answer = threading.Event()
 
     class SlowClient:
         def __init__(self, *_: object, **__: object) -> None:

@@ -172,7 +172,8 @@ def test_loss_in_isolation_is_judged_by_lease_durability_and_wait(
     faults += [fault_span("kill", 2100, 2500, (node,)) for node in restarted]
     write = write_op("k", 1, at_ms, replicas=replicas)
     run_history = make_history([write], [final_read("k", [])], faults, [PROMOTED_REPLICA_VIEW])
-    run_history.server, run_history.plan = server, evolve(run_history.plan, options=options)
+    run_history.plan = evolve(run_history.plan, options=options)
+    run_history.server = server
     assert lost_values_and_reasons(run_history) == [(1, reason)]
 
 
@@ -317,7 +318,8 @@ def test_lost_writes_setting_of_chaos_plan_decides_whether_loss_fails_run(
 
 def test_crash_excuses_losing_latest_writes_but_not_gap_in_middle() -> None:
     operations = [write_op("k", 1, 1800), write_op("k", 2, 1850), write_op("k", 3, 1900)]
-    crash, views = [fault_span("kill", 2000, 8000)], [PROMOTED_REPLICA_VIEW]
+    crash = [fault_span("kill", 2000, 8000)]
+    views = [PROMOTED_REPLICA_VIEW]
     assert failed_checkers(make_history(operations, [final_read("k", [1])], crash, views)) == []
     assert failed_checkers(make_history(operations, [final_read("k", [1, 3])], crash, views)) == [
         "out-of-order-losses"

@@ -173,7 +173,9 @@ def test_chaos_timeline_renders_empty_history() -> None:
 
 
 def test_timeline_puts_overlapping_faults_in_separate_lanes() -> None:
-    one, two, three = Fault(0, 10, ("kill",)), Fault(5, 8, ("pause",)), Fault(12, 15, ("kill",))
+    one = Fault(0, 10, ("kill",))
+    two = Fault(5, 8, ("pause",))
+    three = Fault(12, 15, ("kill",))
     assert pack_into_rows([one, two, three], 1) == [[one, three], [two]]
 
 
@@ -233,7 +235,8 @@ def test_timeline_label_never_crosses_edge_of_bar(end_ms: float, width: int) -> 
     elements = list(ElementTree.fromstring(draw_timeline(run_history, width)).iter())
     edges = [each.attrib for each in elements if each.get("class") == "edge"]
     bars = [(float(edge["x"]), float(edge["x"]) + float(edge["width"])) for edge in edges]
-    top, height = float(edges[0]["y"]), float(edges[0]["height"])
+    top = float(edges[0]["y"])
+    height = float(edges[0]["height"])
     labels = [
         (float(each.attrib["x"]), float(each.attrib["x"]) + CHAR_WIDTH * len(each.text or ""))
         for each in elements

@@ -125,7 +125,8 @@ def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> Non
 def test_chaos_run_executes_plan_file_and_saves_history(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    plan, record = tmp_path / "mine.toml", tmp_path / "mine.jsonl"
+    plan = tmp_path / "mine.toml"
+    record = tmp_path / "mine.jsonl"
     plan.write_text(
         'name = "mine"\nduration_s = 0.8\nreplicas = 0\n[[workload]]\nkind = "counter"\n'
         '[[fault]]\nkind = "slow"\nat_s = 0.2\nfor_s = 0.3\ntargets = "all"\nlatency_ms = 5\n'

@@ -38,7 +38,8 @@ pytestmark = pytest.mark.slow
 
 DEBUG_PROTOCOL_TYPES = "string integer double null array set map verbatim true false"
 #: In a cluster with two shards, these keys belong to different nodes.
-FIRST_SHARD_KEY, SECOND_SHARD_KEY = "b", "a"
+FIRST_SHARD_KEY = "b"
+SECOND_SHARD_KEY = "a"
 
 
 @pytest.fixture(scope="module")
@@ -172,7 +173,10 @@ def test_cli_explain_shows_shards_and_query_plan_of_ft_search(
     assert run_cli("explain", "FT.SEARCH", "i", "@t:red @t:shoe").splitlines() == [
         f"node      {cluster.nodes[0].address} queries 2 shards and merges the top results",
         *(f"shard     {each} searches 8,192 slots" for each in primaries),
-        *("plan      INTERSECT {", "            @t:red", "            @t:shoe", "          }"),
+        "plan      INTERSECT {",
+        "            @t:red",
+        "            @t:shoe",
+        "          }",
     ]
     run_cli("FT.DROPINDEX", "i")
 

@@ -161,7 +161,8 @@ def test_add_node_retries_lost_cluster_meet(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with new_cluster(primaries=1, replicas=0) as cluster:
-        call, lost = cluster.node(1).call, [("CLUSTER", "MEET")]
+        call = cluster.node(1).call
+        lost = [("CLUSTER", "MEET")]
         monkeypatch.setattr(
             cluster.node(1),
             "call",
@@ -412,7 +413,8 @@ def test_killing_owner_of_local_cluster_leaves_no_process_port_or_file(mode: str
     assert caller.stdout is not None
     try:
         directory, *numbers = caller.stdout.readline().split()
-        ports, pids = map(int, numbers[:6]), [*map(int, numbers[6:])]
+        ports = map(int, numbers[:6])
+        pids = [*map(int, numbers[6:])]
         assert os.path.isdir(directory)
     finally:
         caller.kill()
@@ -429,7 +431,8 @@ def test_killing_owner_of_local_cluster_leaves_no_process_port_or_file(mode: str
 @pytest.mark.parametrize("mode", ["threads", "processes"])
 def test_closing_local_cluster_removes_its_processes_and_directory(mode: str) -> None:
     with new_cluster(mode, primaries=1, replicas=0) as cluster:
-        directory, pid = cluster.directory, cluster.nodes[0].pid
+        directory = cluster.directory
+        pid = cluster.nodes[0].pid
         cluster.client().set("key", "value")
         cluster.pause(1)
     assert not directory.exists()

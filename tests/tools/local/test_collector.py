@@ -36,7 +36,8 @@ class ReferenceCycle:
     """An object that only the garbage collector can free."""
 
     def __init__(self, finalize: Callable[[], object]) -> None:
-        self.cycle, self.finalize = self, finalize
+        self.cycle = self
+        self.finalize = finalize
 
     def __del__(self) -> None:
         self.finalize()
@@ -53,7 +54,8 @@ def test_finalizer_can_send_a_command_although_the_server_thread_allocates(
     replies: list[object] = []
     kept: list[object] = []
     with Server() as server:
-        client, node = server.client(), server._node_thread
+        client = server.client()
+        node = server._node_thread
         assert node is not None
 
         def finalize() -> None:

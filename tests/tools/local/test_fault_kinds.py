@@ -55,7 +55,8 @@ def test_every_method_that_returns_a_fault_is_declared(cls: type) -> None:
 
 
 def test_attached_cluster_has_the_methods_and_parameters_of_a_local_cluster() -> None:
-    local, attached = public_methods(LocalCluster), public_methods(AttachedCluster)
+    local = public_methods(LocalCluster)
+    attached = public_methods(AttachedCluster)
     assert local.keys() - attached.keys() == ONLY_FOR_OWNER
     for name in local.keys() - ONLY_FOR_OWNER - {"restart", "wipe"}:
         assert [*local[name].parameters] == [*attached[name].parameters], name

@@ -19,7 +19,8 @@ from clustrio.tools.local.shape import plan_nodes
 
 from ...support.waiting import wait_for
 
-LINK, REVERSE_LINK = (0, 1), (1, 0)
+LINK = (0, 1)
+REVERSE_LINK = (1, 0)
 
 
 def sample_delays_ms(slowness: LinkDelay, seed: int = 1, count: int = 400) -> list[float]:

@@ -51,7 +51,8 @@ def send(target: Target, *requests: str, key: str = "a") -> object:
 def test_requests_use_fast_path_unless_scripted_replies_are_configured(tmp_path: Path) -> None:
     node = MemoryNode()
     node.set_effect_recording(False)
-    script, client = ScriptedReplies(node.machine, lambda session: None), node.connect()
+    script = ScriptedReplies(node.machine, lambda session: None)
+    client = node.connect()
     assert not client.session.must_use_gate
     script.add(ScriptedReply("TRYAGAIN later", None, None, None, 2, str(tmp_path)))
     assert client.call("GET", "key") == "TRYAGAIN later"

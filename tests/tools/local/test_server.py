@@ -27,9 +27,17 @@ from ...support.platforms import IS_WINDOWS
 LIBRARY: Final = "#!lua name=mine\nredis.register_function('one', function() return 1 end)"
 #: Commands whose replies reveal any state left behind by earlier clients.
 STATE_QUERIES: Final = (
-    *("INFO keyspace", "CONFIG GET maxmemory", "ACL LIST", "ACL LOG", "FUNCTION LIST", "FT._LIST"),
-    *("SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db", "PUBSUB CHANNELS"),
-    *("ROLE", "SET writable 1", "INFO errorstats"),
+    "INFO keyspace",
+    "CONFIG GET maxmemory",
+    "ACL LIST",
+    "ACL LOG",
+    "FUNCTION LIST",
+    "FT._LIST",
+    "SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db",
+    "PUBSUB CHANNELS",
+    "ROLE",
+    "SET writable 1",
+    "INFO errorstats",
 )
 
 
@@ -59,7 +67,7 @@ def test_embedded_server_supports_cross_slot_commands_and_databases(server: Serv
 
 def test_embedded_server_supports_json_and_search(server: Server) -> None:
     with closing(LocalConnection(server.port)) as caller:
-        caller.call(*["FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.name", "AS", "name", "TEXT"])
+        caller.call("FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.name", "AS", "name", "TEXT")
         caller.call("JSON.SET", "p", "$", '{"name": "red apple"}')
         assert caller.call("FT.SEARCH", "i", "apple", "NOCONTENT") == [1, b"p"]
 
@@ -282,7 +290,8 @@ def query_server_state(server: Server) -> list[object]:
     ids=lambda commands: commands[0],
 )
 def test_embedded_server_reset_clears_all_state(server: Server, commands: list[str]) -> None:
-    clean, port = query_server_state(server), server.port
+    clean = query_server_state(server)
+    port = server.port
     server.reset()
     with closing(LocalConnection(server.port)) as caller:
         caller.call("FUNCTION", "LOAD", LIBRARY)
@@ -408,7 +417,8 @@ if os.fork() == 0:
     sys.stdin.read()
 os._exit(0)
 """
-    command, pipe = [sys.executable, "-c", program, str(tmp_path)], subprocess.PIPE
+    command = [sys.executable, "-c", program, str(tmp_path)]
+    pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe) as parent:
         assert parent.stdout is not None
         port = int(parent.stdout.readline())
@@ -433,7 +443,8 @@ def test_embedded_server_reset_only_disconnects_busy_clients(
 
 
 def test_embedded_server_reset_leaks_no_aof_writer_thread(server: Server) -> None:
-    before, client = {*threading.enumerate()}, server.client()
+    before = {*threading.enumerate()}
+    client = server.client()
     client.config_set("appendonly", "yes")
     wait_for(lambda: not client.info()["aof_rewrite_in_progress"])
     server.reset()

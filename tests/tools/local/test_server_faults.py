@@ -216,7 +216,8 @@ def test_server_that_is_disconnected_while_paused_does_not_reply(
 
 
 def test_server_without_directory_loses_data_on_restart(server: Server) -> None:
-    client, port = long_timeout_client(server), server.port
+    client = long_timeout_client(server)
+    port = server.port
     client.set("key", "value")
     server.kill()
     assert not server.is_running
@@ -234,7 +235,8 @@ def test_server_restart_keeps_persisted_data_and_advanced_clock(tmp_path: Path) 
 
 @pytest.mark.slow
 def test_injected_latency_applies_to_open_connections_without_breaking_them(server: Server) -> None:
-    client, large = long_timeout_client(server), b"x" * 5_000_000
+    client = long_timeout_client(server)
+    large = b"x" * 5_000_000
     before = client.client_info()
     client.set("large", large)
     with socket.create_connection((server.host, server.port), 60) as reader:
@@ -277,7 +279,8 @@ def test_network_faults_also_affect_a_unix_socket(tmp_path_factory: pytest.TempP
 
 @pytest.mark.slow
 def test_server_restart_keeps_tls_port(tmp_path: Path) -> None:
-    identity, reserved = str(tmp_path / "identity.pem"), reserve_port()
+    identity = str(tmp_path / "identity.pem")
+    reserved = reserve_port()
     trustme.CA().issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(identity)
     options = {"tls-cert-file": identity, "tls-key-file": identity, "tls-auth-clients": "no"}
     url = f"rediss://127.0.0.1:{reserved.port}?ssl_cert_reqs=none&ssl_check_hostname=false"

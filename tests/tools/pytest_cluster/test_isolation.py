@@ -42,7 +42,8 @@ def run_changes(
     has_data = fixture == "session-data"
     changes = [*changes, "nothing"]
     client = "redis_client" if kind == "server" else f"redis_{kind}"
-    scope, keys = fixture.partition("-")[0], ["item"] if has_data else []
+    scope = fixture.partition("-")[0]
+    keys = ["item"] if has_data else []
     pytester.makepyfile(
         PROJECT.format(kind=kind, mode=mode, scope=scope, keys=keys, changes=changes, client=client)
     )

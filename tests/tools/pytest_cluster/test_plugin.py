@@ -20,8 +20,12 @@ pytestmark = pytest.mark.slow
 
 #: Long enough for nodes of a busy machine not to suspect each other.
 PYTEST_OPTIONS: Final = (
-    *("--redis-cluster-node-timeout", "2000", "--redis-cluster-start-timeout", "120"),
-    *("-p", "no:cacheprovider"),
+    "--redis-cluster-node-timeout",
+    "2000",
+    "--redis-cluster-start-timeout",
+    "120",
+    "-p",
+    "no:cacheprovider",
 )
 
 FAILOVER_SYNC: Final = """

@@ -13,7 +13,8 @@ from clustrio.tools.sentinel.sentinel import Sentinel
 
 from ...support.memory_node import MemoryNode
 
-SENTINEL_ID, CANDIDATE_ID = "1" * 40, "2" * 40
+SENTINEL_ID = "1" * 40
+CANDIDATE_ID = "2" * 40
 
 
 class Client:

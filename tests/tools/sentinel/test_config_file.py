@@ -9,7 +9,8 @@ from clustrio.node.config.syntax import quote_arg
 from clustrio.tools.sentinel.cli import parse_configuration
 from clustrio.tools.sentinel.core.storage import config_lines
 
-SENTINEL_ID, PEER_ID = "1" * 40, "2" * 40
+SENTINEL_ID = "1" * 40
+PEER_ID = "2" * 40
 #: A configuration file in the format that redis-sentinel writes.
 REDIS_SENTINEL_CONFIG = f"""\
 # The shop's cache.

@@ -17,7 +17,9 @@ from clustrio.tools.sentinel.core.turn import SentinelTurn
 from clustrio.tools.sentinel.core.voting import election_winner, vote
 
 ROOT = Path(__file__).resolve().parents[3]
-MY_ID, OTHER_ID, THIRD_ID = "a" * 40, "b" * 40, "c" * 40
+MY_ID = "a" * 40
+OTHER_ID = "b" * 40
+THIRD_ID = "c" * 40
 
 
 def new_turn(now: int = 10_000) -> tuple[SentinelTurn, Primary]:
@@ -63,7 +65,8 @@ def test_sentinel_selects_healthy_replica_by_priority_offset_and_run_id(
         replica = add_replica(turn.state, primary, address, turn.now)
         assert replica is not None
         replica.link.command_opened_at = replica.info_received_at = turn.now
-        replica.priority, replica.replication_offset = priority, offset
+        replica.priority = priority
+        replica.replication_offset = offset
         for name, value in overrides.items():
             setattr(replica, name, value)
     best = select_best_replica(turn, primary)
@@ -90,7 +93,8 @@ def test_sentinel_leader_needs_both_majority_and_quorum() -> None:
     vote(turn, primary, 1, MY_ID)
     assert election_winner(turn, primary, 1) is None
     peer = primary.peer_sentinels[OTHER_ID]
-    peer.voted_leader_id, peer.vote_epoch = MY_ID, 1
+    peer.voted_leader_id = MY_ID
+    peer.vote_epoch = 1
     assert election_winner(turn, primary, 1) == MY_ID
     primary.quorum = 3
     assert election_winner(turn, primary, 1) is None

@@ -190,7 +190,8 @@ def test_replica_that_missed_failover_is_soon_pointed_at_new_primary() -> None:
 def test_sentinel_failover_command_loses_no_writes() -> None:
     world = SentinelWorld(seed=1)
     world.run_until(12_100)
-    sentinel, primary = world.sentinels[0], world.servers[0]
+    sentinel = world.sentinels[0]
+    primary = world.servers[0]
     no_call: Any = None
     fail_over(no_call, [b"SENTINEL", b"FAILOVER", PRIMARY_NAME.encode()], sentinel.service)
     while primary.primary_port is None:
@@ -288,7 +289,9 @@ def test_partitioned_sentinel_with_stale_view_does_not_demote_new_primary() -> N
 
 def test_sentinels_converge_when_all_replicas_claim_to_be_primary(world: SentinelWorld) -> None:
     first, second, third = world.servers
-    first.primary_port, second.primary_port, third.primary_port = second.port, None, None
+    first.primary_port = second.port
+    second.primary_port = None
+    third.primary_port = None
     world.run_until(60_000)
     assert world.has_converged()
 

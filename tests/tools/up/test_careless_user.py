@@ -39,9 +39,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.posix, pytest.mark.timeout(900)]
 #: Each run takes all of these steps, on random nodes. The nightly runs shuffle them. CI keeps this
 #: order, in which no admin command has to wait for a frozen node.
 STEPS = (
-    *("sigkill", "meet", "heal_one", "kill", "heal", "reshard", "failover", "wipe"),
-    *("pause", "heal", "del_node", "sigstop", "sigcont", "sigterm"),
-)
+    "sigkill", "meet", "heal_one", "kill", "heal", "reshard", "failover", "wipe",
+    "pause", "heal", "del_node", "sigstop", "sigcont", "sigterm",
+)  # fmt: skip
 
 
 class Seen(NamedTuple):
@@ -57,7 +57,8 @@ class User:
     """Runs commands, and only keeps track of the nodes that it has frozen or removed."""
 
     def __init__(self, seed: int, *, joins: bool) -> None:
-        self.rng, self.joins = random.Random(seed), joins
+        self.rng = random.Random(seed)
+        self.joins = joins
         self.control = RemoteCluster.find()
         self.pids: dict[int, int] = {}
         self.all_pids: set[int] = set()
@@ -105,10 +106,12 @@ class User:
             assert isinstance(reply, bytes)
             return reply.decode()
 
-        info, lines = parse_info_fields(text("INFO")), parse_nodes(text("CLUSTER", "NODES"))
+        info = parse_info_fields(text("INFO"))
+        lines = parse_nodes(text("CLUSTER", "NODES"))
         self.pids[n] = int(info["process_id"])
         self.all_pids.add(self.pids[n])
-        own, served = myself_line(lines), 0
+        own = myself_line(lines)
+        served = 0
         if own.slots and n not in self.removed:
             with suppress(CallError):
                 node.call("GET", hash_tag_for_slot(own.slots.minimum()))
@@ -146,7 +149,8 @@ class User:
         wait_for(agrees, poll_s=0.2)
 
     def differences(self) -> Iterator[str]:
-        ports, seen = self.ports, self.seen
+        ports = self.ports
+        seen = self.seen
         if len(ports) != self.node_count:
             yield f"there are {len(ports)} nodes instead of {self.node_count}"
         for n in ports.keys() - seen.keys() - self.frozen:
@@ -165,7 +169,8 @@ class User:
     def page_differences(self, page: Any) -> Iterator[str]:
         numbers = {each.own.node_id: n for n, each in self.seen.items()}
         for node in page["nodes"]:
-            n, seen = node["n"], self.seen.get(node["n"])
+            n = node["n"]
+            seen = self.seen.get(node["n"])
             fault = None if seen else "pause" if n in self.frozen else "kill"
             if (node["fault"], node.get("removed", False)) != (fault, n in self.removed):
                 yield f"the page is wrong about {node}"

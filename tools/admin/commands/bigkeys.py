@@ -108,5 +108,6 @@ def _measure_keys(
         if isinstance(amount, int):
             stats = stats_by_type.get(name)
             if stats is None:
-                stats = stats_by_type[name] = _TypeStats(TopKeys(options.top))
+                stats = _TypeStats(TopKeys(options.top))
+                stats_by_type[name] = stats
             stats.add(amount, key, node.name)

@@ -72,7 +72,8 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             "replicas_moved": [replica.name for replica in replicas],
             "moves": planned_moves_json(cluster, moves),
         }
-        moved, remaining = MoveStatistics(), format_count(len(others), "node")
+        moved = MoveStatistics()
+        remaining = format_count(len(others), "node")
         if options.dry_run:
             screen.print_result(f"{node.name} would be forgotten by {remaining}")
             return CommandResult(True, {**fields, **move_stats_json(moved)})

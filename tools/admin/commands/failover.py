@@ -164,7 +164,8 @@ def _plan_failovers(
 
 def _require_safe_failover(cluster: Cluster, replica: Member, options: argparse.Namespace) -> None:
     """Refuse a failover that can't succeed, or that would lose more writes than necessary."""
-    primary, info = cluster.primary_of(replica), replica.connection.info("replication")
+    primary = cluster.primary_of(replica)
+    info = replica.connection.info("replication")
     is_forced = options.force or options.takeover
     is_healthy = primary is not None and cluster.health_of(primary) == "ok"
     if primary is not None and is_healthy:

@@ -32,7 +32,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     require_one_address(options)
     with open_cluster(options) as cluster:
-        node, target = cluster.find(options.node), cluster.find(options.primary)
+        node = cluster.find(options.node)
+        target = cluster.find(options.primary)
         if cluster.primary_of(target) is node:
             raise AdminError(
                 f"{target.name} is a replica of {node.name}",

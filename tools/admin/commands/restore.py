@@ -258,7 +258,8 @@ def _snapshots_from_manifest(nodes: Path) -> list[RdbFile]:
     A nodes.json written by redis-cli also lists replicas, which are skipped, and open slots, which
     are rejected.
     """
-    snapshots, covered = [], SlotSet()
+    snapshots = []
+    covered = SlotSet()
     # File names in nodes.json are untrusted, so only use them to select files in the same
     # directory.
     files = {path.name: path for path in sorted(nodes.parent.iterdir())}
@@ -310,7 +311,9 @@ class _Restorer:
         self._screen = screen
         self._supported_value_types: set[object] = set()
         self.total_bytes = sum(snapshot.path.stat().st_size for snapshot in snapshots)
-        self.restored_count = self.already_existing_count = self.expired_count = 0
+        self.restored_count = 0
+        self.already_existing_count = 0
+        self.expired_count = 0
 
     def primary_connections(self, database: int) -> list[Connection]:
         return [self._connection(node, database) for node in self._primaries]
@@ -344,7 +347,8 @@ class _Restorer:
             )
 
     def restore_keys(self) -> None:
-        self.restored_count = self.already_existing_count = 0
+        self.restored_count = 0
+        self.already_existing_count = 0
         for connection, keys in self._batches("restoring"):
             commands = [self._restore_command(key) for key in keys]
             for key, reply in zip(keys, connection.call_pipeline(commands), strict=True):
@@ -380,7 +384,8 @@ class _Restorer:
 
     def verify_keys_exist(self) -> None:
         """Check that every key exists, because a full node may evict keys it has just accepted."""
-        expired, missing = self.expired_count, 0
+        expired = self.expired_count
+        missing = 0
         for connection, keys in self._batches("verifying"):
             absent = _filter_by_existence(connection, keys, exists=False)
             now_ms = _node_time_ms(connection)

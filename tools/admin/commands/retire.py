@@ -54,7 +54,8 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         )
         plan = ask(partial(_send_retire, name, options.undo))
         if not options.undo:
-            poll, is_finished = partial(ask, read_plan), partial(_is_removable, name)
+            poll = partial(ask, read_plan)
+            is_finished = partial(_is_removable, name)
             plan = wait_for_plan(poll, is_finished, ("blocked", "off"), screen, options.timeout)
     show_plan(plan, screen)
     is_removable = _is_removable(name, plan)

@@ -30,12 +30,14 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     is_ok = True
     with open_cluster(options) as cluster:
         for node in cluster.nodes:
-            failure, is_saved = None, False
+            failure = None
+            is_saved = False
             try:
                 node.connection.call("CONFIG", "SET", "cluster-node-timeout", text)
                 is_saved = _try_config_rewrite(node.connection)
             except AdminError as refused:
-                failure, is_ok = refused.text, False
+                failure = refused.text
+                is_ok = False
             save_warning = (
                 "" if is_saved else ", but the setting could not be saved to a configuration file"
             )

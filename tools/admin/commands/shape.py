@@ -178,9 +178,11 @@ def wait_for_plan(
     screen: CommandOutput,
     timeout_s: float,
 ) -> ClusterPlanReply:
-    started_at = last_progress_at = time.monotonic()
+    started_at = time.monotonic()
+    last_progress_at = started_at
     while True:
-        plan, now = poll(), time.monotonic()
+        plan = poll()
+        now = time.monotonic()
         is_forming = plan.state == "needs-nodes" and plan.shards is None
         if is_forming or plan.state not in stuck_states:
             last_progress_at = now

@@ -57,7 +57,8 @@ def render_slot_map(cells: Sequence[int | str], width: int, *, is_colourful: boo
     slots_per_cell = SLOT_COUNT // len(cells)
     rows = []
     for start in range(0, len(cells), width):
-        text, color = "", ""
+        text = ""
+        color = ""
         for cell in cells[start : start + width]:
             cell_color = _cell_color(cell) if is_colourful else ""
             if cell_color != color:
@@ -82,7 +83,8 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with open_cluster(options) as cluster:
         owners = [node for node in cluster.primaries if node.nodes_line.slots]
     owner_of = {slot: index for index, node in enumerate(owners) for slot in node.nodes_line.slots}
-    opened, uncovered = open_slots(cluster), cluster.uncovered_slots()
+    opened = open_slots(cluster)
+    uncovered = cluster.uncovered_slots()
     columns = shutil.get_terminal_size().columns
     width = next((width for width in _MAP_WIDTHS if width + 7 <= columns), _MAP_WIDTHS[-1])
     cells = slot_map_cells(owner_of, opened, 16)

@@ -49,14 +49,18 @@ def diff_command_counters(old: Mapping[str, int], new: Mapping[str, int]) -> tup
 def batch_by_size(sizes: Iterable[tuple[bytes, int]]) -> Iterator[dict[bytes, int]]:
     """Group keys by their estimated sizes. A key that exceeds the limits gets its own batch."""
     batch: dict[bytes, int] = {}
-    total = names = 0
+    total = 0
+    names = 0
     for key, size in sizes:
-        total, names = total + size, names + len(key)
+        total = total + size
+        names = names + len(key)
         if batch and (
             total > BATCH_BYTES or names > _BATCH_KEY_NAME_BYTES or len(batch) == BATCH_KEYS
         ):
             yield batch
-            batch, total, names = {}, size, len(key)
+            batch = {}
+            total = size
+            names = len(key)
         batch[key] = size
     if batch:
         yield batch
@@ -97,7 +101,8 @@ class ScanSchedule:
     """A pass or a sweep. A request during a run causes another run, so that runs always end."""
 
     def __init__(self) -> None:
-        self._next_run_requested_at = self._running_since = math.inf
+        self._next_run_requested_at = math.inf
+        self._running_since = math.inf
 
     @property
     def pending_since(self) -> float:
@@ -115,7 +120,8 @@ class ScanSchedule:
         self._next_run_requested_at = min(self._next_run_requested_at, since)
 
     def start(self) -> None:
-        self._running_since, self._next_run_requested_at = self._next_run_requested_at, math.inf
+        self._running_since = self._next_run_requested_at
+        self._next_run_requested_at = math.inf
 
     def finish(self) -> None:
         self._running_since = math.inf
@@ -180,11 +186,14 @@ class Backlog:
 
     def record_poll(self, counters: CommandCounters, started_at: float, now: float) -> None:
         """Record the command counters, which reveal the changes that tracking doesn't report."""
-        before, self._command_counters = self._command_counters, counters
-        used, was_reset = set[str](), False
+        before = self._command_counters
+        self._command_counters = counters
+        used = set[str]()
+        was_reset = False
         for node, old in before.items():
             names, is_reset = diff_command_counters(old, counters[node])
-            used, was_reset = used | names, was_reset or is_reset
+            used = used | names
+            was_reset = was_reset or is_reset
         if not before or used or was_reset:
             self._last_source_write_at = now
         if was_reset or "swapdb" in used or not self._has_client_tracking:

@@ -65,7 +65,8 @@ def parse_source(options: argparse.Namespace) -> tuple[Address, ConnectionOption
     url = parse_url(options.source)
     if url.database:
         raise UsageError("remove the database from the source's URL; see --from-db")
-    user, password = options.from_user or url.user, source_password(options, url.password)
+    user = options.from_user or url.user
+    password = source_password(options, url.password)
     # --sni names the target, so verify the source against its own hostname instead.
     tls = (
         evolve(tls_settings(options), server_name=None) if has_tls_scheme(options.source) else None

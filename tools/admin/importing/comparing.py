@@ -35,7 +35,8 @@ def verify(source: ImportEndpoint, target: ImportEndpoint, screen: CommandOutput
     target.open("clustrio-import-verify")
     check_distinct_servers(source, target)
     total = sum(sum(counts.values()) for counts in source.key_counts().values())
-    verified = different = 0
+    verified = 0
+    different = 0
     listed: list[tuple[int, bytes]] = []
     with screen.progress_bar("verifying", total) as advance:
         for database, compared, keys in compare_all_keys(source, target):

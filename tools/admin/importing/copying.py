@@ -58,7 +58,8 @@ class Copier:
     ) -> None:
         """Like `copy()`, for keys whose sizes have already been estimated."""
         for batch in batch_by_size(sizes.items()):
-            pending, total = list[DumpedKey](), 0
+            pending = list[DumpedKey]()
+            total = 0
             for dump in self._source.dump_keys(database, batch):
                 is_stream = dump.payload and dump.payload[0] in _STREAM_RDB_TYPE_BYTES
                 is_unchanged = self._stream_checksums.record(
@@ -80,7 +81,8 @@ class Copier:
                 del dump
                 if total >= BATCH_BYTES:
                     self._restore_on_target(database, pending, total)
-                    pending, total = [], 0
+                    pending = []
+                    total = 0
             self._restore_on_target(database, pending, total)
 
     def delete(self, database: int, keys: Iterable[bytes]) -> None:

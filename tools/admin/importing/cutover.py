@@ -146,7 +146,8 @@ class Cutover:
                 if self._renew_and_check_finish_request():
                     return
             except TransientImportError as failure:
-                self._not_ready_reason, is_connected = str(failure), False
+                self._not_ready_reason = str(failure)
+                is_connected = False
             if time.monotonic() >= deadline:
                 raise ClassifiedAdminError(
                     "not-in-sync",

@@ -52,36 +52,43 @@ def digest_value(key: bytes) -> DigestGenerator:
 
 
 def _digest_string(key: bytes) -> DigestGenerator:
-    digest = start = 0
+    digest = 0
+    start = 0
     while True:
         page = as_bytes((yield ("GETRANGE", key, start, start + _STRING_PAGE_BYTES - 1)))
-        digest, start = hash_replies(digest, page), start + _STRING_PAGE_BYTES
+        digest = hash_replies(digest, page)
+        start = start + _STRING_PAGE_BYTES
         if len(page) < _STRING_PAGE_BYTES:
             return digest
 
 
 def _digest_list(key: bytes) -> DigestGenerator:
-    digest = start = 0
+    digest = 0
+    start = 0
     while True:
         page = as_list((yield ("LRANGE", key, start, start + _PAGE_SIZE - 1)))
-        digest, start = hash_replies(digest, page), start + _PAGE_SIZE
+        digest = hash_replies(digest, page)
+        start = start + _PAGE_SIZE
         if len(page) < _PAGE_SIZE:
             return digest
 
 
 def _digest_sorted_set(key: bytes) -> DigestGenerator:
-    digest = start = 0
+    digest = 0
+    start = 0
     while True:
         page = as_list((yield ("ZRANGE", key, start, start + _PAGE_SIZE - 1, "WITHSCORES")))
         # Servers format scores differently, and some turn -0 into 0.
         page[1::2] = [float(as_bytes(score)) + 0.0 for score in page[1::2]]
-        digest, start = hash_replies(digest, page), start + _PAGE_SIZE
+        digest = hash_replies(digest, page)
+        start = start + _PAGE_SIZE
         if len(page) < 2 * _PAGE_SIZE:
             return digest
 
 
 def _digest_set(key: bytes) -> DigestGenerator:
-    digest, cursor = 0, b"0"
+    digest = 0
+    cursor = b"0"
     while True:
         cursor, members = parse_scan_reply((yield ("SSCAN", key, cursor, "COUNT", _PAGE_SIZE)))
         digest += sum(map(hash_replies, members))
@@ -90,7 +97,8 @@ def _digest_set(key: bytes) -> DigestGenerator:
 
 
 def _digest_hash(key: bytes) -> DigestGenerator:
-    digest, cursor = 0, b"0"
+    digest = 0
+    cursor = b"0"
     while True:
         cursor, page = parse_scan_reply((yield ("HSCAN", key, cursor, "COUNT", _PAGE_SIZE)))
         if fields := page[::2]:
@@ -106,7 +114,8 @@ def _digest_stream_rows(
     command: Callable[[bytes], Command], parts: Callable[[list[Reply]], Reply]
 ) -> DigestGenerator:
     """Read rows that start with a stream ID. `command` takes the start of a range."""
-    digest, start = 0, b"-"
+    digest = 0
+    start = b"-"
     while True:
         rows = [*map(as_list, as_list((yield command(start))))]
         digest = hash_replies(digest, *map(parts, rows))
@@ -144,7 +153,8 @@ def _digest_stream(key: bytes) -> DigestGenerator:
 
 
 def _digest_array(key: bytes) -> DigestGenerator:
-    digest, start = hash_replies((yield ("ARNEXT", key))), 0
+    digest = hash_replies((yield ("ARNEXT", key)))
+    start = 0
     while True:
         rows = as_list((yield ("ARSCAN", key, start, _ARRAY_INDEX_MAX, "LIMIT", _PAGE_SIZE)))
         digest = hash_replies(digest, rows)

@@ -90,17 +90,22 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
     def close(self) -> None:
         for link in (*self._links.values(), *self._push_links):
             link.close()
-        self._links, self._push_links = {}, []
+        self._links = {}
+        self._push_links = []
 
     def open(self, name: str) -> None:
         """Replace all connections, and discover the topology. `name` appears in CLIENT LIST."""
         self.close()
-        self._client_name, self.on_new_connection = name, lambda: None
-        waiting, primaries = self._find_primaries(), dict[Address, Primary]()
+        self._client_name = name
+        self.on_new_connection = lambda: None
+        waiting = self._find_primaries()
+        primaries = dict[Address, Primary]()
         while waiting:
             if (address := waiting.pop()) not in primaries:
-                link = self._links[address, 0] = self._connect(address)
-                primary = primaries[address] = self._describe_primary(link, address)
+                link = self._connect(address)
+                self._links[address, 0] = link
+                primary = self._describe_primary(link, address)
+                primaries[address] = primary
                 # One node's view may be incomplete, and a missed primary means missed writes.
                 waiting += primary.topology_view.primaries if primary.topology_view else ()
         covered = SlotSet()
@@ -183,7 +188,8 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
     def get_or_open_link(self, address: Address, database: int = 0) -> Link:
         """Return the connection to a database of a primary, opening it if necessary."""
         if (address, database) not in self._links:
-            link = self._links[address, database] = self._connect(address)
+            link = self._connect(address)
+            self._links[address, database] = link
             self._check_run_id_unchanged(link, address)
             reply = link.try_call("SELECT", database) if database else None
             if isinstance(reply, hiredis.ReplyError) and not str(reply).startswith("NOPERM"):
@@ -292,7 +298,8 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
 
     def dump_keys(self, database: int, sizes: dict[bytes, int]) -> Iterator[DumpedKey]:
         """Yield keys as they arrive, so that wrong size estimates can't exhaust the memory."""
-        size, rejected = sum(sizes.values()), []
+        size = sum(sizes.values())
+        rejected = []
         groups = self._group_by_owner(database, sizes)
         for link, keys in groups:
             link.send(*map(_dump_commands, keys))

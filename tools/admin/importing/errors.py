@@ -6,9 +6,9 @@ from ..failures import ClassifiedAdminError
 
 #: Errors that go away once a node has started, a failover has ended or a script has returned.
 _TEMPORARY_ERRORS: Final = (
-    *("ASK ", "BUSY ", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "MOVED ", "NOREPLICAS"),
-    *("READONLY", "REDIRECT ", "TRYAGAIN", "UNBLOCKED", "ERR max number of clients"),
-)
+    "ASK ", "BUSY ", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "MISCONF", "MOVED ", "NOREPLICAS",
+    "READONLY", "REDIRECT ", "TRYAGAIN", "UNBLOCKED", "ERR max number of clients",
+)  # fmt: skip
 #: How a server rejects a command that it doesn't have, or that the user may not run.
 COMMAND_UNAVAILABLE_ERRORS: Final = ("NOPERM", "ERR unknown", "ERR Unknown")
 RAISE_LIMITS_HINT: Final = "raise proto-max-bulk-len and client-query-buffer-limit on the target"

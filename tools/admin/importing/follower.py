@@ -100,9 +100,9 @@ class Follower:
         self._copier = Copier(source, target)
         self._backlog = Backlog(UNKNOWN_PAST_TIME, has_tracking=True)
         self._marker = ImportMarker(str(source.seed), secrets.token_hex(8))
-        self._marker_saved_at = self._blocked_clients_checked_at = (
-            self._seed_identity_checked_at
-        ) = UNKNOWN_PAST_TIME
+        self._marker_saved_at = UNKNOWN_PAST_TIME
+        self._blocked_clients_checked_at = UNKNOWN_PAST_TIME
+        self._seed_identity_checked_at = UNKNOWN_PAST_TIME
         #: The marker that this follower resumes from.
         self._resumed_marker: ImportMarker | None = None
         #: A failover of the target can bring back the marker of the previous follower.
@@ -174,14 +174,16 @@ class Follower:
 
     def run(self) -> None:
         """Follow the source until the import is finished."""
-        pause_s, last_failure = _RECONNECT_MIN_S, ""
+        pause_s = _RECONNECT_MIN_S
+        last_failure = ""
         with report_progress(self.progress, self._screen):
             while True:
                 try:
                     self._connect()
                     while True:
                         self._run_round()
-                        pause_s, last_failure = _RECONNECT_MIN_S, ""
+                        pause_s = _RECONNECT_MIN_S
+                        last_failure = ""
                 except TransientImportError as failure:
                     self.progress.state = "reconnecting"
                     # `--finish` closes the connections of a follower that has confirmed.
@@ -198,7 +200,9 @@ class Follower:
                 pause_s = min(2 * pause_s, _RECONNECT_MAX_S)
 
     def _connect(self) -> None:
-        source, target, progress = self._source, self._target, self.progress
+        source = self._source
+        target = self._target
+        progress = self.progress
         name = FOLLOWER_CLIENT_NAME_PREFIX + secrets.token_hex(8)
         target.open(name)
         if self._target_run_ids - target.run_ids:
@@ -222,7 +226,8 @@ class Follower:
         )
         self._backlog = Backlog(progress.synced_up_to_time, has_tracking=self._enable_tracking())
         self._copier.read_target_size_limits(self._backlog.stream_checksums)
-        self._full_copy_generator, self._is_verifying = iter(()), False
+        self._full_copy_generator = iter(())
+        self._is_verifying = False
         progress.state = "copying"
         progress.change_detection_mode = "tracking" if self._tracking_links else "scan"
 
@@ -458,7 +463,8 @@ class Follower:
             is_urgent or not (is_repetition and is_early)
         ):
             self._backlog.full_scan_schedule.start()
-            self._full_copy_generator, self._is_verifying = self._full_copy_pass(), False
+            self._full_copy_generator = self._full_copy_pass()
+            self._is_verifying = False
             self.progress.full_copy_count += 1
             self.progress.state = "following" if is_repetition else "copying"
         while next(self._full_copy_generator, False) and monotonic() < deadline:
@@ -466,7 +472,8 @@ class Follower:
 
     def _full_copy_pass(self) -> Iterator[bool]:
         """Copy everything, yielding after each batch. Deletions come first, to free memory."""
-        source, progress = self._source, self.progress
+        source = self._source
+        progress = self.progress
         progress.start_phase(self.source_key_count, monotonic())
         self._copier.copy_function_libraries()
         for database, keys in self._target.scan():
@@ -492,7 +499,8 @@ class Follower:
 
     def _verify_keys(self) -> Iterator[bool]:
         progress = self.progress
-        progress.state, self._is_verifying = "verifying", True
+        progress.state = "verifying"
+        self._is_verifying = True
         progress.start_phase(self.source_key_count, monotonic())
         for database, compared, different in compare_all_keys(self._source, self._target):
             if different:

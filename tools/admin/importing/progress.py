@@ -33,7 +33,9 @@ class Progress:
     phase_keys_total: int = 0
 
     def start_phase(self, total: int, now: float) -> None:
-        self.phase_started_at, self.phase_keys_done, self.phase_keys_total = now, 0, total
+        self.phase_started_at = now
+        self.phase_keys_done = 0
+        self.phase_keys_total = total
 
     def lag_ms(self, now: float) -> int | None:
         synced_at = self.synced_up_to_time
@@ -54,7 +56,8 @@ class Progress:
 
     def text(self, now: float) -> str:
         parts = [f"{format_count(self.keys_copied, 'key')} copied"]
-        done, total = self.phase_keys_done, self.phase_keys_total
+        done = self.phase_keys_done
+        total = self.phase_keys_total
         if self.state in ("copying", "verifying") and 0 < done < total:
             remaining_s = math.ceil((now - self.phase_started_at) * (total - done) / done)
             parts += [f"{100 * done // total}% of pass {self.full_copy_count}"]
@@ -72,7 +75,8 @@ def report_progress(progress: Progress, screen: CommandOutput) -> Iterator[None]
     stopped = threading.Event()
 
     def report() -> None:
-        state, shown_at = "", -math.inf
+        state = ""
+        shown_at = -math.inf
         # The import continues if the reader of its output exits.
         with contextlib.suppress(BrokenPipeError):
             while not stopped.is_set():
@@ -80,7 +84,8 @@ def report_progress(progress: Progress, screen: CommandOutput) -> Iterator[None]
                 if screen.is_json:
                     screen.print_json_line(progress.as_json(now))
                 elif progress.state != state or now - shown_at >= _TEXT_REPORT_INTERVAL_S:
-                    state, shown_at = progress.state, now
+                    state = progress.state
+                    shown_at = now
                     screen.print_progress(progress.text(now))
                 stopped.wait(_REPORT_INTERVAL_S)
 

@@ -205,7 +205,8 @@ class ObjectStore:
         """Delete the keys that match a glob-style pattern, and return their number."""
 
         async def delete() -> int:
-            count, store = 0, self._cache_state.store
+            count = 0
+            store = self._cache_state.store
             async with aclosing(self._scan(pattern)) as batches:
                 async for keys in batches:
                     replies = await store.call_many({key: ["DEL", key] for key in keys})
@@ -253,7 +254,8 @@ class ObjectStore:
             return default
         if data.removeprefix(b"-").isdigit():
             return int(data)
-        signature, data = data[:_SIGNATURE_BYTES], data[_SIGNATURE_BYTES:]
+        signature = data[:_SIGNATURE_BYTES]
+        data = data[_SIGNATURE_BYTES:]
         for secret in self._signing_secrets:
             if compare_digest(signature, self._signature(key, data, secret)):
                 return pickle.loads(data)

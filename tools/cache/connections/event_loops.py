@@ -45,7 +45,8 @@ class DeferredTaskSpawner:
     def attach(self, group: TaskSpawner) -> None:
         """Run all tasks in `group`."""
         self._group = group
-        waiting, self._deferred_tasks = self._deferred_tasks, []
+        waiting = self._deferred_tasks
+        self._deferred_tasks = []
         for context, function, args in waiting:
             context.run(group.start_soon, function, *args)
 

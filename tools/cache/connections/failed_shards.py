@@ -36,7 +36,8 @@ class FailedShards:
         self._poll_slot_map = poll_slot_map
         #: For each shard and the part of it that has failed, an event for the end of the outage.
         self.outages: dict[tuple[Address | None, str], anyio.Event] = {}
-        self._loop_ran_at = self._callers_wait_until = 0.0
+        self._loop_ran_at = 0.0
+        self._callers_wait_until = 0.0
 
     def shard_of(self, key: bytes) -> Address | None:
         """Return a key's primary, even if it's unreachable, or None without a slot map."""

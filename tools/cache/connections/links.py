@@ -180,7 +180,8 @@ class ServerLink:
             self._send(data)
             if not self.is_open:
                 raise LinkLostError
-        request = self._pending_requests[ticket] = _Request(anyio.Event())
+        request = _Request(anyio.Event())
+        self._pending_requests[ticket] = request
         await request.done.wait()
         if request.replies is None:
             raise LinkLostError from self._failure
@@ -196,7 +197,8 @@ class ServerLink:
         while True:
             await self._has_unsent.wait()
             self._has_unsent = anyio.Event()
-            data, self._unsent_requests = b"".join(self._unsent_requests), []
+            data = b"".join(self._unsent_requests)
+            self._unsent_requests = []
             self._send(data)
 
     async def _drain(self) -> None:
@@ -228,7 +230,8 @@ class ServerLink:
         self._transport.close()
         if self.direct_connections is not None:
             self.direct_connections.close()
-        requests, self._pending_requests = self._pending_requests, {}
+        requests = self._pending_requests
+        self._pending_requests = {}
         for request in requests.values():
             request.done.set()
 

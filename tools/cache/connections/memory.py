@@ -54,7 +54,8 @@ class MemoryServer:
         """Open a connection."""
         with _SERVER_ACCESS_LOCK:
             session = self._machine.connect_client("memory:0", "memory:0")
-            wire = self._transports[session] = MemoryTransport(self, session)
+            wire = MemoryTransport(self, session)
+            self._transports[session] = wire
         return wire
 
     async def run(self) -> None:
@@ -131,7 +132,8 @@ class MemoryTransport:
         """Wait for data and return it. Return b"" if the connection is closed."""
         await self._has_incoming.wait()
         with _SERVER_ACCESS_LOCK:
-            data, self._incoming = self._incoming, b""
+            data = self._incoming
+            self._incoming = b""
         if self._is_open:
             self._has_incoming = anyio.Event()
         return data

@@ -32,7 +32,8 @@ class KeyWatch:
         """Mark the key as possibly changed, and notify the listeners."""
         self.is_unchanged = False
         self.change_message = message
-        listeners, self.listeners = self.listeners, []
+        listeners = self.listeners
+        self.listeners = []
         for listener in listeners:
             listener()
 
@@ -49,7 +50,8 @@ class KeyWatches:
         """Return a watch on a key. The caller must then read the key with tracking enabled."""
         watch = self._watches.get(key)
         if watch is None:
-            watch = self._watches[key] = KeyWatch()
+            watch = KeyWatch()
+            self._watches[key] = watch
         return watch
 
     def notify_changed(self, key: bytes | None, message: bytes = b"") -> None:

@@ -149,9 +149,12 @@ class TlsTransport:
 
     def __init__(self, transport: Transport, context: ssl.SSLContext, host: str) -> None:
         self._transport = transport
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
-        self.peer, self.drain, self.close = transport.peer, transport.drain, transport.close
+        self.peer = transport.peer
+        self.drain = transport.drain
+        self.close = transport.close
 
     async def handshake(self) -> None:
         """Perform the TLS handshake. Raise OSError if it fails."""

@@ -103,9 +103,8 @@ class _LockLease:
 
     def set_critical_section_deadline(self, granted_at: float) -> float:
         """Set the deadline of the block, and return it."""
-        self.critical_section_scope.deadline = deadline = granted_at + self.duration_ms / 1000 * (
-            1 - _LEASE_SAFETY_MARGIN_FRACTION
-        )
+        deadline = granted_at + self.duration_ms / 1000 * (1 - _LEASE_SAFETY_MARGIN_FRACTION)
+        self.critical_section_scope.deadline = deadline
         return deadline
 
     async def acquire(self, replicas: int, timeout_s: float) -> int:
@@ -174,7 +173,8 @@ class _LockLease:
 
     async def retry_release(self) -> None:
         """Retry the release until the server responds. It may grant the lock in the meantime."""
-        key, pause_ms = self.keys[0], _RELEASE_RETRY_MS
+        key = self.keys[0]
+        pause_ms = _RELEASE_RETRY_MS
         watch = self.cache_state.store.key_watches.watch_key(self.token)
         while True:
             await wait_for_change(watch, pause_ms)

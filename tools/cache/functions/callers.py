@@ -94,7 +94,8 @@ class CallingThread:
         _CURRENT_CALLER.set(self)
         try:
             with self._cancel_scope:
-                self._result, self._error = await function(), None
+                self._result = await function()
+                self._error = None
         except Exception as failure:
             self._error = failure
         finally:
@@ -145,7 +146,8 @@ def current_transaction() -> Transaction | None:
 @contextmanager
 def use_worker_threads() -> Iterator[None]:
     """Use worker threads for the loads started in this block, with the caller's context."""
-    caller, background_caller = _CURRENT_CALLER.get(), CallingThread()
+    caller = _CURRENT_CALLER.get()
+    background_caller = CallingThread()
     background_caller.is_waiting = False
     if caller is not None:
         background_caller.context = caller.context

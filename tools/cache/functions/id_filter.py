@@ -39,7 +39,8 @@ redis.call('ZADD', KEYS[1], now, ARGV[1])
 def _bit_positions(id: bytes, size: int) -> Iterable[int]:
     """Return the bit positions for an ID."""
     digest = xxh3_128_intdigest(id)
-    first, step = digest & _LOW_64_BITS_MASK, digest >> 64 | 1
+    first = digest & _LOW_64_BITS_MASK
+    step = digest >> 64 | 1
     return [(first + number * step) % size for number in range(_HASH_COUNT)]
 
 
@@ -92,11 +93,9 @@ class IdFilter:
             try:
                 self._build_started_at, self._bits = await self.filter_loader()
                 # The new filter contains most of the recent IDs.
-                self._recent_ids_watch, self._recent_ids, self._recent_ids_valid_until = (
-                    None,
-                    set(),
-                    -math.inf,
-                )
+                self._recent_ids_watch = None
+                self._recent_ids = set()
+                self._recent_ids_valid_until = -math.inf
             except Exception as failure:
                 LOG.warning(
                     "failed to refresh the ID filter; unknown IDs may be loaded: %r", failure
@@ -124,7 +123,8 @@ class IdFilter:
 
     async def _fetch_recent_ids(self) -> set[bytes]:
         """Fetch newly added IDs, and return all recent IDs."""
-        store, known = self.cache_state.store, self._recent_ids
+        store = self.cache_state.store
+        known = self._recent_ids
         watch = store.key_watches.watch_key(self.recent_ids_key)
         since = self._recent_ids_valid_until
         first = since - _CLOCK_SKEW_S
@@ -139,7 +139,8 @@ class IdFilter:
                 case _:
                     raise TypeError(f"ZRANGEBYSCORE replied {pair!r}")
         if known is self._recent_ids:
-            self._recent_ids_watch, self._recent_ids_valid_until = watch, since
+            self._recent_ids_watch = watch
+            self._recent_ids_valid_until = since
         return known
 
     async def add(self, store: Store, argument: object) -> None:

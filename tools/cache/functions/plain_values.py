@@ -18,7 +18,8 @@ def _codec_for_type(declared: Any) -> Codec:
     def value() -> None:
         """Carry the declared type."""
 
-    value.__annotations__, value.__qualname__ = {"return": declared}, "`Cache.set`"
+    value.__annotations__ = {"return": declared}
+    value.__qualname__ = "`Cache.set`"
     return Codec(value)
 
 
@@ -34,7 +35,9 @@ def _encode_model_or_str_subclass(value: object) -> msgspec.Raw:
 
 async def read_value(open_cache: CacheState, name: str, default: object, declared: Any) -> Any:
     """Return the value of a key, or `default` if there is no fresh value of the declared type."""
-    store, key, codec = open_cache.store, open_cache.options.key(name), _codec_for_type(declared)
+    store = open_cache.store
+    key = open_cache.options.key(name)
+    codec = _codec_for_type(declared)
     try:
         entry = await store.quorum_read(key) or await store.read(key)
         if entry is None or not entry.is_fresh:

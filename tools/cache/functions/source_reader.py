@@ -40,7 +40,8 @@ def make_source_reader(
             raise LoadFailedError(str(failure)) from None
         return cast("R", decode(found) if isinstance(found, bytes) else None)
 
-    read.__name__, read.__doc__ = source.__name__, source.__doc__
+    read.__name__ = source.__name__
+    read.__doc__ = source.__doc__
     return read
 
 

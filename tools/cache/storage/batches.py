@@ -52,7 +52,8 @@ class LoadBatcher:
         while True:
             batch = self._collecting_batch
             if batch is None:
-                batch = self._collecting_batch = _Batch(arguments={argument: None})
+                batch = _Batch(arguments={argument: None})
+                self._collecting_batch = batch
                 await batch.capture(partial(self._collect_and_load, batch))
             elif argument in batch.arguments:
                 # Equal arguments can have different keys, but a mapping only has room for one.

@@ -105,7 +105,8 @@ class CacheState:
         for ended in filter(is_loop_closed, list(self._loop_states)):
             if (left := self._loop_states.pop(ended, None)) is not None:
                 left.store.discard_after_loop_end()
-        connections, tasks = DeferredTaskSpawner(), DeferredTaskSpawner()
+        connections = DeferredTaskSpawner()
+        tasks = DeferredTaskSpawner()
         # Without `async with`, the loop may end right after a call, as with `asyncio.run()`.
         background = None if is_scoped else self.background_thread
         retry = None if background is None else background.retry_invalidation

@@ -37,7 +37,8 @@ class PendingInvalidations:
             )
             return False
         with _LOCK:
-            self.commands[key], self._has_warned = command, False
+            self.commands[key] = command
+            self._has_warned = False
         return True
 
     def remove(self, key: bytes, command: Command) -> None:

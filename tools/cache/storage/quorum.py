@@ -32,7 +32,8 @@ def parse_position_untrusted(info: Reply) -> ReplicationPosition:
     text = info.decode(errors="replace") if isinstance(info, bytes) else ""
     fields = parse_info_fields(text)
     try:
-        history, previous_history = fields["master_replid"], fields["master_replid2"]
+        history = fields["master_replid"]
+        previous_history = fields["master_replid2"]
         return ReplicationPosition(history, previous_history, int(fields["master_repl_offset"]))
     except KeyError as missing:
         raise ValueError(f"INFO replication is missing {missing}") from None

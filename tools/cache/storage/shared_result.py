@@ -21,11 +21,13 @@ class SharedResult(Generic[T]):
 
     def succeed(self, result: T) -> None:
         """Record the result."""
-        self.result, self.error = result, None
+        self.result = result
+        self.error = None
 
     def fail(self, error: Exception) -> None:
         """Record an exception."""
-        self.error, self._traceback = error, error.__traceback__
+        self.error = error
+        self._traceback = error.__traceback__
 
     async def capture(self, function: Callable[[], Awaitable[T]]) -> None:
         """Record the outcome of a function. If it's canceled, only set `done`."""

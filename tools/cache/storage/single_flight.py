@@ -130,7 +130,8 @@ class LeasedLoad:
             tasks.cancel_scope.cancel()
 
     async def _renew_lease(self) -> None:
-        lease, store = self._lease, self._store
+        lease = self._lease
+        store = self._store
         is_granted = True
         while is_granted:
             await anyio.sleep(lease.duration_ms / 1000 / _RENEWALS_PER_LEASE)
@@ -161,7 +162,8 @@ class LeasedLoad:
         return False
 
     async def _store_value(self, loaded: LoadedValue) -> bool:
-        lease, store = self._lease, self._store
+        lease = self._lease
+        store = self._store
         tags = await store.tag_generations(loaded.tags, self._started_at)
         if tags is not None and not await self._was_group_invalidated():
             payload = msgspec.Raw(loaded.payload)

@@ -137,7 +137,8 @@ def has_spared_primary(history: History, fault: FaultSpan) -> bool:
 
 def count_primary_changes(history: History) -> int:
     """Count how often a shard got another primary, whatever the cause."""
-    promotions = changes = 0
+    promotions = 0
+    changes = 0
     for node in range(history.node_count):
         roles = [view.role for view in history.views if view.node == node and view.role]
         promotions += [*pairwise(roles)].count(("replica", "primary"))
@@ -182,7 +183,8 @@ def find_split_brains(history: History) -> list[tuple[float, float, int, int]]:
 
 def total_duration_s(spans: Iterable[tuple[float, float]]) -> float:
     """Return the total duration of the spans in seconds, counting overlaps once."""
-    total_ms, last_ms = 0.0, float("-inf")
+    total_ms = 0.0
+    last_ms = float("-inf")
     for start_ms, end_ms in sorted(spans):
         total_ms += max(0.0, end_ms - max(start_ms, last_ms))
         last_ms = max(last_ms, end_ms)

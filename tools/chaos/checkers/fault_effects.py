@@ -44,7 +44,8 @@ def find_fault_effects(
     """Return the effect of each fault, in chronological order."""
     faults = sorted(history.faults, key=lambda fault: fault.start_ms)
     causes = [(_cause_of(loss, faults), loss) for loss in losses]
-    tolerance, effects = history.plan.guarantees.lost_writes, []
+    tolerance = history.plan.guarantees.lost_writes
+    effects = []
     for fault in faults:
         next_ms = min(
             (each.start_ms for each in faults if each.start_ms > fault.end_ms), default=inf

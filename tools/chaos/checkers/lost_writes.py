@@ -184,7 +184,8 @@ def _find_out_of_order_losses(
     findings = []
     writes = group_by_key(acknowledged_writes(history, *COLLECTION_WORKLOADS))
     for loss in losses:
-        window, lost = loss.excusing_window, loss.operation
+        window = loss.excusing_window
+        lost = loss.operation
         if window is None or window.reason != "crash" or lost.key not in final_reads:
             continue
         surviving = elements_of(final_reads[lost.key].value, lost.workload)

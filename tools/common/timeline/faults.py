@@ -76,7 +76,8 @@ def draw_faults(canvas: Canvas, faults: Sequence[Fault]) -> Callable[[], None]:
 
 def _draw_label(canvas: Canvas, fault: Fault, right: float) -> None:
     """Label a fault with the longest name that fits inside its bar, or else next to it."""
-    inside, outside = canvas.x_for_time(fault.start_ms) + 4, canvas.x_for_time(fault.end_ms) + 4
+    inside = canvas.x_for_time(fault.start_ms) + 4
+    outside = canvas.x_for_time(fault.end_ms) + 4
     positions = (
         (inside, outside - 4, fault.label_candidates),
         (outside, right, fault.label_candidates),

@@ -62,7 +62,8 @@ def record_sections(
         for name, results in read_results(progress_path).items()
         if results.conditions.commit == conditions.commit
     }
-    failure_count = violation_count = 0
+    failure_count = 0
+    violation_count = 0
     for section in sections:
 
         def save(results: SectionResults, name: str = section.name) -> None:
@@ -108,13 +109,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if (command := find_server(name)) is None:
             parser.error(f"{name} isn't installed; run 'make test-servers', or use --server")
         servers[name] = command
-    setup, is_complete = Setup(servers, options.quick), not (options.only or options.server)
+    setup = Setup(servers, options.quick)
+    is_complete = not (options.only or options.server)
     # Allow bytecode caching, so that servers start as they would for a user.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     is_recorded = is_complete and not options.quick
     if is_recorded and git_output("status", "--porcelain", "-uno", *_OUTPUT_PATTERNS):
         parser.error("the results name a commit, so commit your changes or use --quick")
-    conditions, problem_count = current_conditions(setup), 0
+    conditions = current_conditions(setup)
+    problem_count = 0
     try:
         if is_recorded:
             problem_count = record_sections(

@@ -165,7 +165,8 @@ def downtime_s(waits_s: list[float]) -> float:
 def _fail_primary(cluster: LocalCluster, fault: str) -> float:
     """Inject a fault into a primary, and return the seconds until its replica accepts a write."""
     victim = cluster.current_primaries()[0]
-    (replica,), key = cluster.replicas_of(victim), key_served_by(victim)
+    (replica,) = cluster.replicas_of(victim)
+    key = key_served_by(victim)
     # This fails if the load alone has caused a failover, which would look like a short outage.
     victim.call("SET", key, "value")
     outage_s = wait_for_write(replica, key, inject_fault(cluster, fault, victim))
@@ -245,10 +246,12 @@ def _lose_zone() -> Sample:
     """Stop a third of the primaries and of the replicas, and wait until all shards take writes."""
     with production_cluster(fixed_node_timeout(), shard_count=_ZONE_SHARD_COUNT) as cluster:
         time.sleep(SETTLE_S)
-        victims, survivors = [], {}
+        victims = []
+        survivors = {}
         for number, primary in enumerate(cluster.current_primaries()):
             (replica,) = cluster.replicas_of(primary)
-            key, zone = key_served_by(primary), number % _ZONE_COUNT
+            key = key_served_by(primary)
+            zone = number % _ZONE_COUNT
             primary.call("SET", key, "value")
             victims += [primary, replica][zone : zone + 1]
             survivors[replica if zone == 0 else primary] = key

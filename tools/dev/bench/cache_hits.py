@@ -52,7 +52,8 @@ def _print_samples(url: str, rounds: int) -> None:
 
     settings.configure(SECRET_KEY="benchmark")
     backends = {name: import_string(path)(url, {}) for name, path in _BACKENDS.items()}
-    cache, many = Cache(url), {f"user:{number}": _VALUE for number in range(100)}
+    cache = Cache(url)
+    many = {f"user:{number}": _VALUE for number in range(100)}
 
     @cache.of(ttl="1h")
     def user(id: int) -> dict[str, Any]:

@@ -42,9 +42,11 @@ def ratio_histogram(ratios: Sequence[float]) -> str:
         for low, high in pairwise((0, 0.5, 0.8, 1.2, 2, 3, 4, 8, inf))
     }
     title = "Rows by CPU time, relative to the best of Redis and Valkey"
-    shapes, y = [_svg_text("title", _MARGIN, _MARGIN, title)], _MARGIN
+    shapes = [_svg_text("title", _MARGIN, _MARGIN, title)]
+    y = _MARGIN
     for label, count in counts.items():
-        y, width = y + _ROW_HEIGHT, round(380 * count / max(counts.values()))
+        y = y + _ROW_HEIGHT
+        width = round(380 * count / max(counts.values()))
         shapes.append(_svg_text("end", 100, y, label))
         shapes.append(f'<rect class="bar" x="112" y="{y + 4}" width="{width}" height="14"/>')
         shapes.append(_svg_text("quiet", 120 + width, y, str(count)))
@@ -77,7 +79,8 @@ def _draw_section(title: str, unit: str, bars: list[Bar], top: int, scale: float
         yield f'<rect class="bar" x="{_BARS_LEFT_X}" y="{y + 4}" width="{width:.0f}" height="14"/>'
         yield _svg_text("end", ours, y, f"{own:g}")
         yield _svg_text("quiet end", theirs, y, f"{other:g}")
-    x, end = round(_BARS_LEFT_X + scale), top + (len(bars) + 1) * _ROW_HEIGHT
+    x = round(_BARS_LEFT_X + scale)
+    end = top + (len(bars) + 1) * _ROW_HEIGHT
     yield f'<line x1="{x}" x2="{x}" y1="{top + _ROW_HEIGHT}" y2="{end}"/>'
 
 

@@ -146,7 +146,8 @@ def _pipelining_sentence(ratios: Mapping[str, float]) -> Sentence:
 
 
 def _publish_pure_core(results: SectionResults) -> Iterator[Publication]:
-    rows, ratios = [["CPU time in µs", "Compiled core", "Pure-Python core", "Ratio"]], {}
+    rows = [["CPU time in µs", "Compiled core", "Pure-Python core", "Ratio"]]
+    ratios = {}
     for name in (each.name for each in _PURE_CORE_WORKLOADS):
         case = f"pure-Python core: {name}"
         compiled, pure = (results.median(case, each, "cpu_us") for each in (CLUSTRIO, _PURE_CORE))

@@ -32,9 +32,11 @@ from clustrio.tools.local.shape import HOST
 from .settings.scenarios import AWAY_SLOT, IMPORTING_SLOT
 
 #: Serve all pending input, or write the counts to a new file.
-SERVE, DUMP_COUNTS = b"s", b"d"
+SERVE = b"s"
+DUMP_COUNTS = b"d"
 #: Accept one connection, as a TLS client or as the link to a primary.
-ACCEPT_TLS, ACCEPT_PRIMARY = b"t", b"p"
+ACCEPT_TLS = b"t"
+ACCEPT_PRIMARY = b"p"
 PEER_ID: Final = "b" * 40
 _READ_BYTES: Final = 65536
 
@@ -58,7 +60,8 @@ def _enable_cluster_mode(server: Server) -> None:
 
 
 def _add_tls_client(server: Server, client: socket.socket, context: ssl.SSLContext) -> None:
-    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    incoming = ssl.MemoryBIO()
+    outgoing = ssl.MemoryBIO()
     tls = context.wrap_bio(incoming, outgoing, server_side=True)
     client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     while incoming.write(client.recv(_READ_BYTES)):

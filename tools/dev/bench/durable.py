@@ -91,15 +91,19 @@ def _measure_replicated_writes(
     seconds = 2 * scale
     with ExitStack() as stack:
         selector = stack.enter_context(selectors.DefaultSelector())
-        batches, pending_replies, sent_s = {}, {}, {}
+        batches = {}
+        pending_replies = {}
+        sent_s = {}
         for number in range(clients):
             client = stack.enter_context(connect(HOST, primary.port, 30.0))
             sets = (("SET", f"key:{number}:{each}", _VALUE) for each in range(pipeline))
             batches[client] = encode(*sets, *wait)
             selector.register(client, selectors.EVENT_READ, client)
-            pending_replies[client], sent_s[client] = lines, perf_counter()
+            pending_replies[client] = lines
+            sent_s[client] = perf_counter()
             client.sendall(batches[client])
-        started_s, before_s = perf_counter(), primary.cpu_seconds()
+        started_s = perf_counter()
+        before_s = primary.cpu_seconds()
         while perf_counter() < started_s + seconds:
             for key, _ in selector.select(seconds):
                 client = key.data
@@ -109,7 +113,8 @@ def _measure_replicated_writes(
                 pending_replies[client] -= replies.count(b"\n")
                 if not pending_replies[client]:
                     times_ms.append((perf_counter() - sent_s[client]) * 1000)
-                    pending_replies[client], sent_s[client] = lines, perf_counter()
+                    pending_replies[client] = lines
+                    sent_s[client] = perf_counter()
                     client.sendall(batches[client])
     count = len(times_ms) * pipeline
     return {

@@ -51,7 +51,8 @@ REGRESSION_RATIO_MAX: Final = 1.1
 _DATA_SHRINK_FACTOR: Final = 25
 _CLIENT_COUNT: Final = 50
 _FILL_BATCH_SIZE: Final = 500
-_CLUSTER_PREFIX, _AOF_PREFIX = "Cluster: ", "Cluster with an AOF: "
+_CLUSTER_PREFIX = "Cluster: "
+_AOF_PREFIX = "Cluster with an AOF: "
 #: The start of a workload's name selects the node that it runs on.
 _CONFIG_BY_PREFIX: Final = {
     _CLUSTER_PREFIX: "cluster-enabled yes",
@@ -131,7 +132,8 @@ class _InstructionCounter:
 
         The replies must start with `prefix`. Without a prefix, they must not start with an error.
         """
-        pairs, replies = list(zip(self._clients, inputs, strict=False)), b""
+        pairs = list(zip(self._clients, inputs, strict=False))
+        replies = b""
         for client, data in pairs:
             client.sendall(data)
         self._send_control_byte(SERVE)
@@ -153,7 +155,8 @@ class _InstructionCounter:
     @contextmanager
     def new_clients(self, count: int, greeting: str, accept: bytes = b"") -> Iterator[None]:
         """Temporarily use new connections, each of which first sends a greeting."""
-        kept, self._clients = self._clients, [self._connect(accept) for _ in range(count)]
+        kept = self._clients
+        self._clients = [self._connect(accept) for _ in range(count)]
         self.send_from_each_client([encode_requests(greeting or "PING")] * count)
         yield
         for client in self._clients:
@@ -254,10 +257,13 @@ def _is_replayed(scenario: Scenario) -> bool:
 
 
 def _count_scenario_instructions(scenario: Scenario, counter: _InstructionCounter) -> int:
-    rng, depth = Random(0), max(scenario.pipeline_depths)
-    numbers, clients = KEY_NUMBERS[::_DATA_SHRINK_FACTOR], 20 if depth <= 16 else 1
+    rng = Random(0)
+    depth = max(scenario.pipeline_depths)
+    numbers = KEY_NUMBERS[::_DATA_SHRINK_FACTOR]
+    clients = 20 if depth <= 16 else 1
     if _is_replayed(scenario):
-        depth, clients = depth * clients, 1
+        depth = depth * clients
+        clients = 1
     for start in range(0, len(numbers), _CLIENT_COUNT):
         batch = numbers[start : start + _CLIENT_COUNT]
         counter.send_from_each_client([encode_requests(scenario.fill, each) for each in batch])

@@ -55,7 +55,8 @@ class _Trial:
         self.writes: list[_Write] = []
         #: The partition that the trial injected, if any.
         self.partition: Failure | None = None
-        self._tag, self._numbers = key_served_by(self.primary), count()
+        self._tag = key_served_by(self.primary)
+        self._numbers = count()
 
     def write(self, node: Node, connection: LocalConnection, key_count: int) -> None:
         """Write new keys in a pipeline. Raise CallError or OSError if one of them fails."""
@@ -187,7 +188,8 @@ def _restart_without_aof(trial: _Trial) -> None:
 
 
 def _crash_while_replica_lags(trial: _Trial) -> None:
-    cluster, primary = trial.cluster, trial.primary
+    cluster = trial.cluster
+    primary = trial.primary
     links = cluster.links_between(primary, trial.replica, one_way=True)
     cluster.relay.update_link_faults(lambda rules: rules.add(links, LinkDelay(bytes_per_s=100_000)))
     # A durable shard only acknowledges writes as fast as the replica receives them.

@@ -76,13 +76,15 @@ def _batches(dataset: _Dataset) -> Iterator[list[bytes]]:
         size += len(request)
         if size >= _BATCH_BYTES:
             yield batch
-            batch, size = [], 0
+            batch = []
+            size = 0
     if batch:
         yield batch
 
 
 def _requests(dataset: _Dataset) -> Iterator[bytes]:
-    kind, number = dataset.kind, 0
+    kind = dataset.kind
+    number = 0
     for collection in range(dataset.key_count):
         left = dataset.elements_per_key
         while left:

@@ -165,7 +165,8 @@ def _count_missing(node: Node, size: MigrationSize) -> int:
 
 def _write_pipelines(size: MigrationSize) -> list[bytes]:
     """Return pipelines that overwrite random keys or fields."""
-    rng, value = Random(1), b"w" * size.value_bytes
+    rng = Random(1)
+    value = b"w" * size.value_bytes
 
     def write() -> bytes:
         tag = hash_tag_for_slot(rng.randrange(size.slot_count))
@@ -226,7 +227,8 @@ def _move_under_load(
         time.sleep(_SETTLE_S)
         first_before = workload.completed_step_count
         time.sleep(_BASELINE_S)
-        first_during, started_s = workload.completed_step_count, time.perf_counter()
+        first_during = workload.completed_step_count
+        started_s = time.perf_counter()
         with _writing(source, pipelines):
             move(server, source, target, slots)
             move_s = time.perf_counter() - started_s

@@ -70,7 +70,8 @@ def _read_counters(node: Node) -> tuple[float, float, int]:
 
 
 def _measure_idle_costs(nodes: Sequence[Node], idle_s: float) -> Iterator[dict[str, float]]:
-    started_s, bytes_before = time.monotonic(), _bus_bytes(nodes)
+    started_s = time.monotonic()
+    bytes_before = _bus_bytes(nodes)
     before = [_read_counters(node) for node in nodes]
     time.sleep(idle_s)
     after = [_read_counters(node) for node in nodes]

@@ -48,7 +48,8 @@ class Table:
 
     def apply(self, page: str) -> str:
         """Return the page with the current version of the table."""
-        begin, end = f"<!-- table: {self.name} -->", "<!-- end of table -->"
+        begin = f"<!-- table: {self.name} -->"
+        end = "<!-- end of table -->"
         head, _, rest = page.partition(begin)
         _, has_end, tail = rest.partition(end)
         if page.count(begin) != 1 or not has_end:

@@ -245,7 +245,8 @@ _COMMANDS_BY_SETUP_COMMAND: Final[Mapping[str, tuple[str, ...]]] = {
 def _consumer_group_workload(name: str, request: str) -> Workload:
     """Return a workload for a consumer group that hasn't read anything yet."""
     fills = (FillCommand(("XGROUP", "CREATE", "stream", "group", "0"), (), 1),)
-    command, prepare = tuple(request.split()), (("XADD", "stream", "*", "field", _VALUE),)
+    command = tuple(request.split())
+    prepare = (("XADD", "stream", "*", "field", _VALUE),)
     return Workload(f"{name} -P 16", command, 50, 16, 20_000, prepare, fills)
 
 

@@ -189,7 +189,8 @@ def check_import_cycles(sources: Sequence[SourceFile]) -> Iterator[Violation]:
         for source in sources
         if source.is_python and source.path != "__init__.py"
     }
-    modules, directories = defaultdict[str, set[str]](set), defaultdict[str, set[str]](set)
+    modules = defaultdict[str, set[str]](set)
+    directories = defaultdict[str, set[str]](set)
     for name, source in by_name.items():
         for _, imported in imports_of(source, with_types=True):
             other = by_name.get(imported) or by_name.get(imported.rpartition(".")[0])

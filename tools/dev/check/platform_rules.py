@@ -16,15 +16,26 @@ _EXEMPT_PATHS: Final = (
 )
 #: Modules that are missing on some systems.
 _UNPORTABLE_MODULES: Final = (
-    *("fcntl", "grp", "pty", "pwd", "resource", "termios", "tty"),
-    *("_winapi", "msvcrt", "winreg"),
+    "fcntl",
+    "grp",
+    "pty",
+    "pwd",
+    "resource",
+    "termios",
+    "tty",
+    "_winapi",
+    "msvcrt",
+    "winreg",
 )
 #: Only tests may use these: `select` differs between systems, and Linux users have no psutil.
 _TEST_ONLY_MODULES: Final = ("psutil", "select")
 _PLATFORM_DETECTION_NAMES: Final = ("os.name", "platform.system", "sys.platform")
 #: Only tests may load a library, or ask whether Linux's fast path is in use.
 _TEST_ONLY_PLATFORM_APIS: Final = (
-    *("ctypes.CDLL", "ctypes.WinDLL", "ctypes.cdll", "ctypes.windll"),
+    "ctypes.CDLL",
+    "ctypes.WinDLL",
+    "ctypes.cdll",
+    "ctypes.windll",
     "clustrio.node.platforms.USES_LINUX_FEATURES",
 )
 #: Looking up an optional name in one of these modules is also a platform check.
@@ -32,17 +43,17 @@ _MODULES_WITH_OPTIONAL_NAMES: Final = ("mmap", "os", "select", "signal", "socket
 
 #: `node/runtime` may only use the constants and the `_PURE_SYSTEM_APIS` names of these.
 _SYSTEM_APIS: Final = (
-    *("concurrent", "glob", "multiprocessing", "os", "pathlib", "secrets", "selectors"),
-    *("shutil", "signal", "socket", "subprocess", "tempfile", "threading", "time"),
-    *("datetime.datetime.now", "io.FileIO", "io.open", "random.SystemRandom", "trio.to_thread"),
+    "concurrent", "glob", "multiprocessing", "os", "pathlib", "secrets", "selectors",
+    "shutil", "signal", "socket", "subprocess", "tempfile", "threading", "time",
+    "datetime.datetime.now", "io.FileIO", "io.open", "random.SystemRandom", "trio.to_thread",
     "open",
-)
+)  # fmt: skip
 _PURE_SYSTEM_APIS: Final = (
-    *("os.environ", "os.fsdecode", "os.fsencode", "os.fspath", "os.sep", "os.strerror"),
-    *("os.path.basename", "os.path.dirname", "os.path.isabs", "os.path.join"),
-    *("os.path.normpath", "os.path.split", "os.path.splitext"),
-    *("pathlib.PurePath", "signal.Signals", "socket.gaierror", "subprocess.TimeoutExpired"),
-)
+    "os.environ", "os.fsdecode", "os.fsencode", "os.fspath", "os.sep", "os.strerror",
+    "os.path.basename", "os.path.dirname", "os.path.isabs", "os.path.join",
+    "os.path.normpath", "os.path.split", "os.path.splitext",
+    "pathlib.PurePath", "signal.Signals", "socket.gaierror", "subprocess.TimeoutExpired",
+)  # fmt: skip
 
 
 def _imported_names(source: SourceFile) -> dict[str, str]:
@@ -65,7 +76,8 @@ def _imported_names(source: SourceFile) -> dict[str, str]:
 
 def _import_uses(node: ast.AST, names: dict[str, str]) -> Iterator[tuple[int, str]]:
     """Yield the line and absolute name of each use of an import, except in annotations."""
-    root, attributes = node, list[str]()
+    root = node
+    attributes = list[str]()
     while isinstance(root, ast.Attribute):
         attributes.insert(0, root.attr)
         root = root.value

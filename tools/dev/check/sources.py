@@ -44,7 +44,8 @@ class SourceFile:
 
     def comment_and_docstring_lines(self) -> set[int]:
         """Return the numbers of the lines that hold only a comment or a part of a docstring."""
-        lines, mark = self.text.splitlines(), "--" if self.path.endswith(".lua") else "#"
+        lines = self.text.splitlines()
+        mark = "--" if self.path.endswith(".lua") else "#"
         found = {number for number, line in enumerate(lines, 1) if line.lstrip().startswith(mark)}
         for docstring in filter(None, map(docstring_of, walk(self.tree))):
             found.update(range(docstring.lineno, (docstring.end_lineno or 0) + 1))

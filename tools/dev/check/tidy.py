@@ -33,11 +33,6 @@ from .tour import check_tour
 from .words import BANNED_WORDS, THIRD_PARTY_NAMES
 
 COLUMNS_MAX: Final = 100
-FILE_LINES_MAX: Final = 500
-#: The limit for a file with a single class, which is easier to read than a chain of base classes.
-SINGLE_CLASS_FILE_LINES_MAX: Final = 1000
-#: This file has the same limit, because it's a list with one scenario for each migration rule.
-_LONG_TEST_PATH: Final = "tests/sim/cluster/test_migration_rules.py"
 FUNCTION_LINES_MAX: Final = 70
 #: Directive names are those of Redis.
 _NAME_CHECK_EXEMPT_PATH_PREFIX: Final = "node/config/declarations"
@@ -57,8 +52,6 @@ _CYTHON_C_NAME_PATTERN: Final = re.compile(r'(?<=\w) "\w+"$')
 _FUNCTION_PATTERN: Final = re.compile(
     r"( *)(?:(?:async )?def|cdef(?! class)|(?:local )?function)\b[^=(]*?(\w+)\("
 )
-#: A protocol only describes a parameter, so it does not count.
-_CLASS_PATTERN: Final = re.compile(r"^(?:cdef )?class (?!\w+\(Protocol\))", re.MULTILINE)
 _TYPE_OR_CONSTANT_PATTERN: Final = re.compile(
     r"()(?:cdef )?(?:class|struct) (\w+)|()(?:cdef [^=]*?)?(_?[A-Z]\w*)(?:: [^=]*)? = "
     r"|( {4})([A-Z][A-Z_0-9]+) = [-0-9]"
@@ -115,14 +108,9 @@ def check_cython_and_lua_lines(source: SourceFile) -> Iterator[Violation]:
             yield Violation(source.path, number, f"{found[0]} left: do it, or open an issue")
 
 
-def check_code_length(source: SourceFile) -> Iterator[Violation]:
-    """Report long files and functions. Comments and docstrings don't count."""
+def check_function_length(source: SourceFile) -> Iterator[Violation]:
+    """Report long functions. Comments and docstrings don't count."""
     prose = source.comment_and_docstring_lines()
-    count = source.text.count("\n") - len(prose)
-    may_be_long = len(_CLASS_PATTERN.findall(source.text)) == 1 or source.path == _LONG_TEST_PATH
-    limit = SINGLE_CLASS_FILE_LINES_MAX if may_be_long else FILE_LINES_MAX
-    if count > limit:
-        yield Violation(source.path, 1, f"{count} lines, {limit} at most: split the file")
     for line, name, text in source.definitions(_FUNCTION_PATTERN):
         count = sum(number not in prose for number in range(line, line + text.count("\n") + 1))
         # Lua has no classes, so a function with nested functions is treated as one.
@@ -130,6 +118,13 @@ def check_code_length(source: SourceFile) -> Iterator[Violation]:
         if count > FUNCTION_LINES_MAX and not is_class:
             excess = f"{name} has {count} lines, {FUNCTION_LINES_MAX} at most: split it"
             yield Violation(source.path, line, excess)
+
+
+def check_unpacked_literals(source: SourceFile) -> Iterator[Violation]:
+    """Report literals that are unpacked where they are written, which only hides lines."""
+    for node in walk(source.tree):
+        if isinstance(node, ast.Starred) and isinstance(node.value, ast.Tuple | ast.List | ast.Set):
+            yield Violation(source.path, node.lineno, "an unpacked literal: list its items instead")
 
 
 def check_machine_specific_paths(source: SourceFile) -> Iterator[Violation]:
@@ -235,7 +230,8 @@ LINT_RULES: Final[Sequence[LintRule]] = (
     check_root_modules,
     check_banned_names,
     check_cython_and_lua_lines,
-    check_code_length,
+    check_function_length,
+    check_unpacked_literals,
     check_machine_specific_paths,
     check_attribute_docstrings,
     check_default_encodings,

@@ -36,7 +36,8 @@ class FakeContainer:
     def stop(self, *failure: object) -> None:
         """Do nothing, since the node is reused."""
 
-    __enter__, __exit__ = start, stop
+    __enter__ = start
+    __exit__ = stop
 
     def get_container_host_ip(self) -> str:
         return _HOST

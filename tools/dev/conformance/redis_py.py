@@ -42,9 +42,24 @@ _TEST_FILES: Final = tuple(f"tests/test_{name}.py" for name in _TEST_MODULE_NAME
 #: Excludes tests that need additional servers.
 _MARKER_EXPRESSION: Final = "not onlycluster and not ssl and not replica and not fixed_client"
 _PYTEST_OPTIONS: Final = (
-    *("-q", "-rfE", "--tb=short", "--show-capture=no", "-m", _MARKER_EXPRESSION),
-    *("-p", "no:clustrio", "-p", "no:pytest_redis", "-p", "no:trio", "-p", "no:cacheprovider"),
-    *("-o", f"timeout={5 * TIMEOUT_S}", "--redis-cluster-nodes", str(PRIMARY_COUNT)),
+    "-q",
+    "-rfE",
+    "--tb=short",
+    "--show-capture=no",
+    "-m",
+    _MARKER_EXPRESSION,
+    "-p",
+    "no:clustrio",
+    "-p",
+    "no:pytest_redis",
+    "-p",
+    "no:trio",
+    "-p",
+    "no:cacheprovider",
+    "-o",
+    f"timeout={5 * TIMEOUT_S}",
+    "--redis-cluster-nodes",
+    str(PRIMARY_COUNT),
 )
 
 

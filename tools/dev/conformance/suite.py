@@ -325,7 +325,11 @@ class RedisTestSuite:
         }
         with multi_server.forking_servers(servers_directory) as pipes:
             done = self._run_tcl_runner(
-                *(unit, f"{group}/run", "--single", f"/{name}.tcl", "--dont-clean"),
+                unit,
+                f"{group}/run",
+                "--single",
+                f"/{name}.tcl",
+                "--dont-clean",
                 variables=variables
                 if self._has_real_servers
                 else variables | {"FORK_PIPES": pipes},
@@ -353,10 +357,24 @@ class RedisTestSuite:
         if unit == _TLS_UNIT:
             self._create_certificates()
         return self._run_tcl_runner(
-            *(unit, "test_helper", "--single", unit, "--clients", "1", "--durable"),
-            *("--skipfile", str(skipped), "--timeout", str(self._timeout_s)),
-            *("--baseport", str(self._base_port), "--portcount", str(_PORT_COUNT)),
+            unit,
+            "test_helper",
+            "--single",
+            unit,
+            "--clients",
+            "1",
+            "--durable",
+            "--skipfile",
+            str(skipped),
+            "--timeout",
+            str(self._timeout_s),
+            "--baseport",
+            str(self._base_port),
+            "--portcount",
+            str(_PORT_COUNT),
             *(() if self._includes_slow_tests else ("--tags", "-slow")),
-            *("--tags", "-modules", "--dump-logs"),
+            "--tags",
+            "-modules",
+            "--dump-logs",
             *(("--tls",) if unit == _TLS_UNIT else ()),
         )

@@ -37,8 +37,13 @@ _NAVIGATION_PAGE_PATHS: Final = re.findall(
 )
 
 _DOCUMENTED_MODULE_GLOBS: Final = (
-    *("__init__.py", "tools/__init__.py", "tools/cache/**/*.py", "tools/local/**/*.py"),
-    *("tools/discovery/*.py", "extension/*.py", "node/*.py"),
+    "__init__.py",
+    "tools/__init__.py",
+    "tools/cache/**/*.py",
+    "tools/local/**/*.py",
+    "tools/discovery/*.py",
+    "extension/*.py",
+    "node/*.py",
     *(
         f"node/{name}/**/*.py"
         for name in ("core", "data", "extensions", "resp", "sources", "values")

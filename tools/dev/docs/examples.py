@@ -51,7 +51,8 @@ class Example:
 
 def read_examples() -> Iterator[Example]:
     """Yield the examples in the order in which they run."""
-    section, shared = "", ""
+    section = ""
+    shared = ""
     for line in _EXAMPLES_PATH.read_text(encoding="utf-8").splitlines():
         if not line:
             shared = ""
@@ -93,7 +94,8 @@ def transcripts_by_command() -> Mapping[str, str]:
 @contextlib.contextmanager
 def _running_servers() -> Iterator[Mapping[str, str]]:
     with tempfile.TemporaryDirectory() as directory:
-        users, configuration = Path(directory, "users.acl"), Path(directory, "redis.conf")
+        users = Path(directory, "users.acl")
+        configuration = Path(directory, "redis.conf")
         users.touch()
         configuration.write_text(f'aclfile "{users}"\nrepl-diskless-sync-delay 0\n')
         with (

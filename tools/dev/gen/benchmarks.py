@@ -25,7 +25,8 @@ def _conditions_table(results: Mapping[str, SectionResults]) -> Table:
     heading = ", ".join(["Machine", *shared]).replace(", ", "; all have ", 1)
     rows = [("Section", "Date", "Commit", heading, "Load average", "Digest of the results")]
     for name, section in results.items():
-        found, digest = section.conditions, sha256(repr(section).encode()).hexdigest()[:8]
+        found = section.conditions
+        digest = sha256(repr(section).encode()).hexdigest()[:8]
         load = f"{found.load_average:.1f}"
         machine = ", ".join(part for part in machines[name] if part not in shared)
         rows.append((f"`{name}`", found.date, found.commit, machine, load, digest))

@@ -8,10 +8,10 @@ from .. import REPOSITORY_ROOT
 from . import Entry
 
 _STABLE_VALUES: Final = (
-    *("image.repository", "image.tag", "shards", "replicas", "resources.limits.memory", "config"),
-    *("persistence.enabled", "persistence.size", "persistence.storageClass", "tls.existingSecret"),
-    *("backup.destination", "backup.existingSecret", "restore.from"),
-)
+    "image.repository", "image.tag", "shards", "replicas", "resources.limits.memory", "config",
+    "persistence.enabled", "persistence.size", "persistence.storageClass", "tls.existingSecret",
+    "backup.destination", "backup.existingSecret", "restore.from",
+)  # fmt: skip
 
 
 def chart_entries() -> Iterator[Entry]:

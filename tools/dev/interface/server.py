@@ -34,9 +34,13 @@ _METRICS_BY_COMPOUND_FIELD: Final = {
 }
 #: The INFO fields whose metrics aren't in any of the tables.
 _OTHER_INFO_LINES: Final = (
-    *("miss_ratio_curve:1=1", "errorstat_ERR:count=1"),
-    *("master_link_status:up", "master_host:", "master_port:"),
-    *("tls_server_cert_serial:1", "tls_server_cert_expires_in_seconds:1"),
+    "miss_ratio_curve:1=1",
+    "errorstat_ERR:count=1",
+    "master_link_status:up",
+    "master_host:",
+    "master_port:",
+    "tls_server_cert_serial:1",
+    "tls_server_cert_expires_in_seconds:1",
 )
 _METRIC_PATTERN: Final = re.compile(r"# HELP (\w+) (.*)\n# TYPE \w+ (\w+)\n(.*)")
 
@@ -57,7 +61,8 @@ def command_entries() -> Iterator[Entry]:
     for parent in declared_commands().values():
         for spec in parent.subcommands.values() or [parent]:
             if spec.since.startswith("0.") and spec.group != "module" and spec.name != "HELP":
-                name, status = full_command_name(spec), status_of(parent.summary, spec.summary)
+                name = full_command_name(spec)
+                status = status_of(parent.summary, spec.summary)
                 yield Entry("command", name, "", usage_line(spec)[len(name) + 1 :], status)
 
 

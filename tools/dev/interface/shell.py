@@ -114,7 +114,8 @@ def _printed_schemas() -> dict[str, JsonSchema]:
         "chaos run": json.loads(chaos.json_report(history, chaos.check_history(history))),
     }
     with tempfile.TemporaryDirectory() as directory:
-        rdb, aof = Path(directory, "sample.rdb"), Path(directory, "sample.aof")
+        rdb = Path(directory, "sample.rdb")
+        aof = Path(directory, "sample.aof")
         rdb.write_bytes(_SAMPLE_RDB)
         aof.write_bytes(_SAMPLE_AOF)
         documents["dump FILE.rdb"] = _printed_json(dump.main, ["--json", str(rdb)])

@@ -34,7 +34,8 @@ _LINUX_MARKER_VALUES: Final = {"sys_platform": "linux", "platform_machine": "x86
 
 def packages_without_wheel(packages: Iterable[Mapping[str, Any]], version: str) -> Iterator[str]:
     """Yield the names of the packages in a pylock.toml that a Python version would build."""
-    numbers, abi = (3, int(version.removeprefix("3."))), f"cp{version.replace('.', '')}"
+    numbers = (3, int(version.removeprefix("3.")))
+    abi = f"cp{version.replace('.', '')}"
     tags = {*cpython_tags(numbers, [abi], _PLATFORMS), *compatible_tags(numbers, abi, _PLATFORMS)}
     values = {"python_version": version, "python_full_version": f"{version}.0"}
     for package in packages:

@@ -40,7 +40,8 @@ def check_examples_without_compiler(wheel: Path) -> None:
     """
     with TemporaryDirectory(prefix="clustrio-examples-") as name:
         work = Path(name)
-        scripts, wrappers = work / "venv" / "bin", work / "wrappers"
+        scripts = work / "venv" / "bin"
+        wrappers = work / "wrappers"
         install(wheel, scripts.parent, lock="all", has_compiler=False)
         isolated = ["env", "-u", "CLUSTRIO_PURE", "-u", "PYTHONPATH", f"PATH={scripts}"]
         for program in PROGRAMS:

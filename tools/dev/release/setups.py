@@ -41,7 +41,8 @@ class Newcomer:
     """An unprivileged user whose home directory only contains a copy of the repository."""
 
     def __init__(self, home: Path, archive: Path, python: Path, *, has_compiler: bool) -> None:
-        self._clone, programs = home / "clustrio", home / "bin"
+        self._clone = home / "clustrio"
+        programs = home / "bin"
         extract_tar(archive, self._clone)
         programs.mkdir()
         for program in Path("/usr/bin").iterdir():
@@ -115,7 +116,8 @@ def main() -> int:
         print(f"== {name}", flush=True)
         version, has_compiler = _SETUPS[name]
         with TemporaryDirectory(prefix="clustrio-setup-") as directory:
-            work, archive = Path(directory), Path(directory, "source.tar")
+            work = Path(directory)
+            archive = Path(directory, "source.tar")
             work.chmod(0o755)
             run_command(["git", "archive", "--output", archive, "HEAD"], REPOSITORY_ROOT)
             python = install_python(version, work)

@@ -49,7 +49,8 @@ def make_links_absolute(readme: str, source_url: str) -> str:
 
 def build_sdist(directory: Path, work: Path) -> Path:
     """Build the source distribution from the last commit, and include the man page."""
-    tree, packed = work / "tree", work / "tree.tar"
+    tree = work / "tree"
+    packed = work / "tree.tar"
     run_command(["git", "archive", "--output", packed, "HEAD"], REPOSITORY_ROOT)
     extract_tar(packed, tree)
     write_man_page(tree)

@@ -101,7 +101,8 @@ def _create_import_library(headers: Path) -> Path:
     """
     texts = (path.read_text(encoding="utf-8") for path in headers.glob("*.h"))
     names = sorted({name for text in texts for name in re.findall(r"\b_?Py\w+", text)})
-    definition, library = headers / "python3.def", headers / "python3.lib"
+    definition = headers / "python3.def"
+    library = headers / "python3.lib"
     definition.write_text("\n".join(["LIBRARY python3.dll", "EXPORTS", *names]), encoding="utf-8")
     run_command(
         [*ZIG_COMMAND, "dlltool", "-m", "i386:x86-64", "-d", definition, "-l", library], headers

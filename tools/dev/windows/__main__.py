@@ -58,7 +58,8 @@ def _copy_tests_into_package(package: Path) -> None:
 
 
 def _run_tests(wine: Wine, environment: Path, arguments: Sequence[str]) -> Results:
-    package, report = environment / "Lib/site-packages/clustrio", environment / "report.xml"
+    package = environment / "Lib/site-packages/clustrio"
+    report = environment / "report.xml"
     _copy_tests_into_package(package)
     reporting = [f"--junit-xml={windows_path(report)}", "--override-ini=junit_family=xunit1"]
     command = wine.command(
@@ -98,7 +99,8 @@ def _parse_arguments() -> argparse.Namespace:
 
 def _run_and_summarize(options: argparse.Namespace, wine: Wine, environment: Path) -> bool:
     """Run the tests, print a summary, and return whether they passed."""
-    summary, examples_pass = [], True
+    summary = []
+    examples_pass = True
     if options.smoke:
         _print_step("running the smoke test")
         arguments = [_SMOKE_TEST_PATH, "--durations=0", "--durations-min=1"]
@@ -124,7 +126,8 @@ def main() -> int:
     # Stop Wine after SIGTERM, too.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with TemporaryDirectory(prefix="clustrio-wine-") as name, ThreadPoolExecutor() as pool:
-        work, environment = Path(name), Path(name, "venv")
+        work = Path(name)
+        environment = Path(name, "venv")
         _print_step("setting up Python for Windows and the wheel")
         building = (
             None

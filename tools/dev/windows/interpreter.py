@@ -68,7 +68,8 @@ def install_python() -> Path:
     cache.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory(dir=cache) as name:
         work = Path(name)
-        new, packages = work / "python", work / "python/Lib/site-packages"
+        new = work / "python"
+        packages = work / "python/Lib/site-packages"
         create = [_CONDA_PROGRAM, "create", "--yes", "--quiet", "--channel", "conda-forge"]
         create_args = ["--platform", "win-64", "--prefix", str(new), *_CONDA_PACKAGES]
         run_command([*create, *create_args], work, CONDA_OVERRIDE_WIN="10")

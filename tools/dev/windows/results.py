@@ -32,7 +32,9 @@ class Results:
     @classmethod
     def from_junit_report(cls, report: str, faults: Mapping[str, str]) -> Self:
         """Parse a report in pytest's `xunit1` format."""
-        seen, skipped, failed = set(), set(), set()
+        seen = set()
+        skipped = set()
+        failed = set()
         for case in ElementTree.fromstring(report).iter("testcase"):
             path = case.get("file", "").replace("\\", "/")
             test = f"{path}::{case.get('name')}"

@@ -44,7 +44,8 @@ def _find_or_install_wine() -> tuple[str, str]:
         install = ["apt-get", "install", "--yes", "--no-install-recommends", *_APT_PACKAGES]
         run_command(["apt-get", "update"], Path.cwd())
         run_command(install, Path.cwd(), DEBIAN_FRONTEND="noninteractive")
-    loader, server = _find_program("wine64", "wine"), _find_program("wineserver64", "wineserver")
+    loader = _find_program("wine64", "wine")
+    server = _find_program("wineserver64", "wineserver")
     if loader is None or server is None:
         hint = f"apt-get install --no-install-recommends {' '.join(_APT_PACKAGES)}"
         raise SystemExit(f"Wine isn't installed (Debian and Ubuntu: {hint})")

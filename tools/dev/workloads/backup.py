@@ -13,7 +13,8 @@ from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.cluster import LocalCluster
 
 #: Keys of the first and the last of several shards, outside the slots that move.
-FIRST_SHARD_COUNTER_KEY, LAST_SHARD_COUNTER_KEY = "b", "a"
+FIRST_SHARD_COUNTER_KEY = "b"
+LAST_SHARD_COUNTER_KEY = "a"
 _MIGRATING_SLOTS: Final = "0-19"
 _PIPELINE_DEPTH: Final = 1000
 
@@ -57,7 +58,8 @@ def backup_and_restore(
     first = cluster.primary_of(FIRST_SHARD_COUNTER_KEY)
     second = cluster.primary_of(LAST_SHARD_COUNTER_KEY)
     assert first is not second
-    should_stop, has_started = threading.Event(), threading.Event()
+    should_stop = threading.Event()
+    has_started = threading.Event()
 
     def move() -> None:
         for target in (second, first) if migration_method else ():
@@ -80,7 +82,8 @@ def backup_and_restore(
                 has_started.set()
 
     with ThreadPoolExecutor(2) as pool:
-        counting, moving = pool.submit(count), pool.submit(move)
+        counting = pool.submit(count)
+        moving = pool.submit(move)
         try:
             while not (counting.done() or has_started.is_set()) or (
                 first.serves(0) and not moving.done()

@@ -27,7 +27,8 @@ class _CallCounter:
         self._started_s = 0.0
 
     def start(self, *_: object) -> None:
-        self._calls, self._started_s = Counter(), time.monotonic()
+        self._calls = Counter()
+        self._started_s = time.monotonic()
         sys.setprofile(self._on_event)
 
     def _on_event(self, frame: FrameType, event: str, _: object) -> None:
@@ -36,7 +37,8 @@ class _CallCounter:
 
     def report(self, *_: object) -> None:
         sys.setprofile(None)
-        seconds, temporary = time.monotonic() - self._started_s, Path(f"{REPORT_FILE}.tmp")
+        seconds = time.monotonic() - self._started_s
+        temporary = Path(f"{REPORT_FILE}.tmp")
         rates = {name: count / seconds for name, count in self._calls.most_common()}
         temporary.write_text(json.dumps(rates), encoding="utf-8")
         temporary.replace(REPORT_FILE)

@@ -55,7 +55,8 @@ class PerThreadStringsModel:
     """
 
     def __init__(self, prefixes: Sequence[str] = ("load",), keys_per_prefix: int = 300) -> None:
-        self._prefixes, self._keys_per_prefix = prefixes, keys_per_prefix
+        self._prefixes = prefixes
+        self._keys_per_prefix = keys_per_prefix
         self._values: dict[str, bytes] = {}
 
     @property
@@ -66,7 +67,8 @@ class PerThreadStringsModel:
         self, execute: CommandExecutor, thread: int, rng: Random
     ) -> Iterator[str]:
         key = f"{rng.choice(self._prefixes)}{thread}:{rng.randrange(self._keys_per_prefix)}"
-        values, choice = self._values, rng.random()
+        values = self._values
+        choice = rng.random()
         if choice < 0.4:
             values[key] = str(rng.random()).ljust(_STRING_BYTES).encode()
             yield from _execute_and_check_reply(execute, b"OK", "SET", key, values[key])
@@ -162,7 +164,8 @@ class NewKeyPerWriteModel:
     def send_next_request(
         self, execute: CommandExecutor, thread: int, rng: Random
     ) -> Iterator[str]:
-        number, started_s = next(self._key_counter), time.monotonic()
+        number = next(self._key_counter)
+        started_s = time.monotonic()
         key = f"{{{number % _HASH_TAG_COUNT}}}:{self._name}:{number}"
         try:
             yield from _execute_and_check_reply(
@@ -198,8 +201,10 @@ class CheckedWorkload:
         allows_failed_requests: bool = False,
     ) -> None:
         """Each thread gets a client from `connect`, and waits `pause_s` after each step."""
-        self._model, self._connect = model, connect
-        self._thread_count, self._pause_s = threads, pause_s
+        self._model = model
+        self._connect = connect
+        self._thread_count = threads
+        self._pause_s = pause_s
         self._allows_failed_requests = allows_failed_requests
         self._should_stop = threading.Event()
         self._pool = ThreadPoolExecutor(threads)

@@ -86,7 +86,8 @@ class RetryingClient:
 
     def __init__(self, seeds: Callable[[], Sequence[Address]], access: ConnectionOptions) -> None:
         """`seeds` returns the current addresses of the nodes, like a DNS name would."""
-        self._get_seed_addresses, self._connection_options = seeds, access
+        self._get_seed_addresses = seeds
+        self._connection_options = access
         self._topology = Topology(seeds())
         self._connections: dict[Address, Connection] = {}
         self.errors = Counter[str]()

@@ -74,7 +74,9 @@ class LightLoad:
         directory: Path,
         extra_options: Sequence[str] = (),
     ) -> None:
-        self._stack, self._layout, self._directory = stack, layout, directory
+        self._stack = stack
+        self._layout = layout
+        self._directory = directory
         #: The primaries come first. Node `i` belongs to shard `i % layout.shards`.
         self.servers: list[ServerProcess] = []
         self._client_and_bus_ports: list[tuple[int, int]] = []
@@ -87,10 +89,12 @@ class LightLoad:
         if layout.shards:
             self._form_cluster()
         self._clients: list[RespConnection] = []
-        self._key_count, self._has_short_ttls = _KEY_COUNT, False
+        self._key_count = _KEY_COUNT
+        self._has_short_ttls = False
 
     def _start_server(self, command: Sequence[str], options: list[str]) -> None:
-        bus, tls = reserve_port(), reserve_port()
+        bus = reserve_port()
+        tls = reserve_port()
         self._stack.callback(bus.release)
         self._stack.callback(tls.release)
         if self._layout.shards:
@@ -110,7 +114,8 @@ class LightLoad:
         self._client_and_bus_ports.append((port, bus.port))
 
     def _form_cluster(self) -> None:
-        shards, nodes = self._layout.shards, self.admins
+        shards = self._layout.shards
+        nodes = self.admins
         for shard in range(shards):
             first, end = (-(-SLOT_COUNT * each // shards) for each in (shard, shard + 1))
             nodes[shard].call("CLUSTER", "ADDSLOTSRANGE", first, end - 1)
@@ -161,14 +166,17 @@ class LightLoad:
             keys = (f"key:jobs:{number}" for number in range(100))
             key = next(each for each in keys if self._shard_of(each) == shard)
             self._connect(shard).send(("BLPOP", key, 3600))
-        self._key_count, self._has_short_ttls = _KEY_COUNT * _FULL_CACHE_KEY_FACTOR, True
+        self._key_count = _KEY_COUNT * _FULL_CACHE_KEY_FACTOR
+        self._has_short_ttls = True
         self.fill()
 
     def run(
         self, requests_per_s: int, seconds: float, only_shard: int | None = None
     ) -> list[float]:
         """Send evenly spaced requests, one at a time, and return their latencies in seconds."""
-        rng, shards, latencies = Random(0), self._layout.shards, []
+        rng = Random(0)
+        shards = self._layout.shards
+        latencies = []
         keys = [f"key:{number}" for number in range(self._key_count)]
         keys = [key for key in keys if only_shard in (None, self._shard_of(key))]
         started_s = time.monotonic()

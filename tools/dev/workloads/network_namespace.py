@@ -57,7 +57,8 @@ def routed_machine(number: int) -> Iterator[tuple[str, ...]]:
         assert holder.stdout is not None
         holder.stdout.readline()
         prefix = ("nsenter", f"--net=/proc/{holder.pid}/ns/net")
-        device, router = f"machine{number}", f"10.0.{number}.1"
+        device = f"machine{number}"
+        router = f"10.0.{number}.1"
         outside = (
             f"link add {device} type veth peer name eth0 netns {holder.pid}\n"
             f"address add {router}/24 dev {device}\nlink set {device} up\n"
@@ -78,7 +79,8 @@ def drop_packets(*matches: str, hook: str = "input") -> str:
     send. In the `output` hook, the sender would get an error instead of silence.
     """
     _require_private_namespace()
-    table, rules = f"fault{next(_table_numbers)}", "".join(f"{each} drop\n" for each in matches)
+    table = f"fault{next(_table_numbers)}"
+    rules = "".join(f"{each} drop\n" for each in matches)
     chain = f"chain faults {{\ntype filter hook {hook} priority 0\n{rules}}}"
     text = f"table inet {table} {{\n{chain}\n}}\n"
     subprocess.run(["nft", "-f", "-"], input=text, text=True, check=True)
@@ -98,7 +100,8 @@ def dropping_packets(*matches: str, hook: str = "input") -> Iterator[None]:
 def packets_of(pids: Sequence[int]) -> list[str]:
     """Return expressions that match the current listeners and connections of some processes."""
     command = ["ss", "--tcp", "--all", "--numeric", "--processes", "--no-header"]
-    ports, pairs = set(), set()
+    ports = set()
+    pairs = set()
     for line in subprocess.check_output(command, text=True).splitlines():
         if any(int(pid) in pids for pid in re.findall(r"pid=(\d+)", line)):
             own, peer = (address.rpartition(":")[2] for address in line.split()[3:5])

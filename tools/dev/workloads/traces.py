@@ -41,7 +41,8 @@ def read_trace(path: Path) -> Trace:
     tokens = (lzma.decompress(data) if path.suffix == ".xz" else data).split()
     if tokens[:1] != [b"seconds"] or len(tokens) < 3:
         raise ValueError("the trace doesn't start with 'seconds N' and a request")
-    requests, sizes = [], list[int]()
+    requests = []
+    sizes = list[int]()
     for token in tokens[2:]:
         if token.startswith(b"+"):
             requests.append(len(sizes))

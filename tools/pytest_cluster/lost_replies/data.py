@@ -40,10 +40,12 @@ class SavedData:
             node.run_in_thread(self._restore_node)
 
     def _restore_node(self, server: EmbeddableServer) -> None:
-        machine, saved = server.machine, self.keys_by_port.get(server.config.port)
+        machine = server.machine
+        saved = self.keys_by_port.get(server.config.port)
         if saved is None or machine.keyspace.database(0).is_replica:
             return
-        current, session = _read_keys(server), _new_session(server)
+        current = _read_keys(server)
+        session = _new_session(server)
         for index, key in current | saved:
             old = saved.get((index, key))
             if old != current.get((index, key)):
@@ -69,7 +71,8 @@ def reload_scripts(sources_by_port: dict[int, list[bytes]]) -> None:
 
 def key_states(request: Request) -> dict[bytes, KeyState]:
     """Return the state of a request's keys, without affecting any statistics."""
-    database, states = request.session.db, dict.fromkeys(request.keys, KeyState.MISSING)
+    database = request.session.db
+    states = dict.fromkeys(request.keys, KeyState.MISSING)
     for key in filter(database.contains_even_if_expired, states):
         if (expires_at_ms := database.expiry(key)) is None:
             states[key] = KeyState.PERSISTENT
@@ -80,7 +83,8 @@ def key_states(request: Request) -> dict[bytes, KeyState]:
 
 def is_in_a_collection(server: EmbeddableServer, database: Database, item: bytes) -> bool:
     """Return whether a list, a set or a sorted set contains an item."""
-    session, commands = _new_session(server), server.machine.gate.commands_by_original_name
+    session = _new_session(server)
+    commands = server.machine.gate.commands_by_original_name
     session.db = database
     for key, _ in list(islice(database.unexpired_items(), _SEARCHED_KEYS_MAX)):
         for name in (b"LPOS", b"SISMEMBER", b"ZSCORE"):
@@ -107,7 +111,8 @@ def _new_session(server: EmbeddableServer) -> Session:
 
 
 def _read_keys(server: EmbeddableServer) -> Keys:
-    clock, session = server.machine.clock, _new_session(server)
+    clock = server.machine.clock
+    session = _new_session(server)
     update_clock(clock)
     keys: Keys = {}
     for database in server.machine.keyspace.existing_databases():

@@ -38,13 +38,15 @@ class FakeServers:
         self._running: dict[Any, Server] = {}
         self._stopped = WeakKeyDictionary[Any, Keys]()
         self._connections = WeakSet[Any]()
-        self._patch, self._lock = pytest.MonkeyPatch(), threading.RLock()
+        self._patch = pytest.MonkeyPatch()
+        self._lock = threading.RLock()
 
     @classmethod
     def of(cls, config: pytest.Config) -> "FakeServers":
         """Return the instance of a session, and install it on the first call."""
         if _KEY not in config.stash:
-            self = config.stash[_KEY] = cls(config)
+            self = cls(config)
+            config.stash[_KEY] = self
             sys.meta_path.insert(0, self)
             config.add_cleanup(self._close)
             if "fakeredis" in sys.modules:
@@ -114,10 +116,8 @@ class FakeServers:
 
     def _restore_retries(self, fake: Any, real: Any) -> None:
         """Make `FakeRedis(...)` retry like `Redis(...)`. fakeredis ignores that setting."""
-        initialize, default = (
-            fake.__init__,
-            inspect.signature(real.__init__).parameters["retry"].default,
-        )
+        initialize = fake.__init__
+        default = inspect.signature(real.__init__).parameters["retry"].default
 
         def initialize_with_retries(client: Any, *args: Any, **options: Any) -> None:
             initialize(client, *args, **options)
@@ -130,7 +130,8 @@ class FakeServers:
         with self._lock:
             self.used.add(fake)
             if fake not in self._running:
-                server = self._running[fake] = Server().start()
+                server = Server().start()
+                self._running[fake] = server
                 keys = self._stopped.pop(fake, {})
                 SavedData({server.port: keys}).restore()
                 self.on_start(server.port, keys)
@@ -141,13 +142,15 @@ class FakeServers:
     def begin_run(self) -> None:
         """Stop unused servers if there are too many. Their keys are kept for a later client."""
         with self._lock:
-            used, self.used = self.used, set()
+            used = self.used
+            self.used = set()
             for fake in used.intersection(self._running):
                 self._running[fake] = self._running.pop(fake)
             if len(self._running) <= _RUNNING_SERVERS_MAX:
                 return
             gc.collect()
-            connected, data = {each._server for each in self._connections}, SavedData()
+            connected = {each._server for each in self._connections}
+            data = SavedData()
             # Stop the servers without clients first, and then the least recently used.
             unused = sorted(
                 (each for each in self._running if each not in used), key=connected.__contains__
@@ -170,7 +173,8 @@ class FakeServers:
         for each in list(self._connections):
             if inspect.iscoroutinefunction(each.disconnect):
                 # The connection's event loop isn't running, and may be closed.
-                each._reader = each._writer = None
+                each._reader = None
+                each._writer = None
             else:
                 each.disconnect()
         self._patch.undo()
@@ -181,7 +185,8 @@ def _in_any_event_loop(method: Callable[..., Any]) -> Callable[..., Any]:
 
     async def call(connection: Any, *args: Any, **options: Any) -> Any:
         if getattr(connection._reader, "_loop", None) is not asyncio.get_running_loop():
-            connection._reader = connection._writer = None
+            connection._reader = None
+            connection._writer = None
         return await method(connection, *args, **options)
 
     return call

@@ -172,7 +172,8 @@ def cause_of(run: Run, fault: Fault) -> Cause:
 
 def headline(run: Run, fault: Fault) -> str:
     """Return a finding in one line."""
-    origin, verdict = fault.step.origin, judge(run).name.replace("_", " ")
+    origin = fault.step.origin
+    verdict = judge(run).name.replace("_", " ")
     place = origin.application or origin.test or origin.library or "another process"
     return f"{verdict} after {_FAULT_TEXTS[fault.kind][0]} {fault.command} at {place}"
 
@@ -198,7 +199,8 @@ def explain(run: Run, fault: Fault, origins: Origins) -> list[str]:
 
 def explain_suspicion(suspicion: Suspicion, lines: tuple[Line, Line], test: str) -> list[str]:
     """Return the lines that describe a suspicion, in the order of its events."""
-    (_, first), (step, second) = suspicion.first, suspicion.second
+    (_, first) = suspicion.first
+    (step, second) = suspicion.second
     caller = step.origin.application if "-packages" in lines[1].filename else None
     rows = [
         ("caller", caller and f"{caller.short_path}:{caller.number}: {caller.code}"),

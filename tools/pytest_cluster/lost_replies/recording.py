@@ -15,7 +15,9 @@ from .data import is_in_a_collection, key_states, serialize
 from .origins import Line, Origin, Origins
 from .rules import LOOKBACK_STEPS, Step, removed_items, stored_items
 
-LOST_REPLY, NOSCRIPT, CONFLICT = "LOST REPLY", "NOSCRIPT", "CONFLICT"
+LOST_REPLY = "LOST REPLY"
+NOSCRIPT = "NOSCRIPT"
+CONFLICT = "CONFLICT"
 _IGNORED_COMMANDS: Final = ("flushall", "flushdb", "script|", "function|")
 #: A kind of fault, a command, its script, and the lines of the library and the application.
 Site = tuple[str, str, bytes, Line | None, Line | None]
@@ -43,7 +45,8 @@ class Fault:
     def site(self) -> Site:
         # One helper often runs all scripts of a project, and each needs its own lost replies.
         is_script = self.kind == LOST_REPLY and self.command in ("EVALSHA", "FCALL")
-        script, origin = self.step.calls[0].args[1] if is_script else b"", self.step.origin
+        script = self.step.calls[0].args[1] if is_script else b""
+        origin = self.step.origin
         return self.kind, self.command, script, origin.library, origin.application
 
 
@@ -94,7 +97,8 @@ class Recorder:
     """The state that the observers of all nodes share."""
 
     def __init__(self, origins: Origins) -> None:
-        self.origins, self.lock = origins, threading.Lock()
+        self.origins = origins
+        self.lock = threading.Lock()
         self.run: Run | None = None
         #: The writes that arrived while this process wasn't running a test.
         self.unrecorded_write_count = 0
@@ -112,7 +116,8 @@ class _NodeObserver:
     """Follows the requests of one node, in the node's thread."""
 
     def __init__(self, recorder: Recorder, server: EmbeddableServer) -> None:
-        self._recorder, self._server = recorder, server
+        self._recorder = recorder
+        self._server = server
         self._script_keys: set[bytes] = set()
 
     def _on_command(self, session: Session, args: list[bytes]) -> None:
@@ -121,7 +126,9 @@ class _NodeObserver:
             self._script_keys.update(command.key_finder(args))
 
     def on_request(self, request: Request) -> None:
-        session, config, gate = request.session, self._server.config, self._server.machine.gate
+        session = request.session
+        config = self._server.config
+        gate = self._server.machine.gate
         self._script_keys = set()
         with self._recorder.lock:
             if (run := self._recorder.run) is None:
@@ -129,7 +136,8 @@ class _NodeObserver:
             origin = self._recorder.origins.take(request.args, session.address)
             database = 0 if config.cluster_enabled else config.port, session.db.index
             step = Step(request.name, request.calls, origin, database, key_states(request))
-            run.pending[session], step.script_keys = step, self._script_keys
+            run.pending[session] = step
+            step.script_keys = self._script_keys
             if request.is_watched_exec:
                 step.watched_since = run.watches.get(session, 0)
             elif not session.is_watching:
@@ -178,8 +186,10 @@ class _NodeObserver:
                 )
             if run.fired or (reply.startswith(b"-") and not has_written):
                 return False
-            step.after, step.number = key_states(request), len(run.steps)
-            step.reply, step.has_written = reply if has_written else reply[:100], has_written
+            step.after = key_states(request)
+            step.number = len(run.steps)
+            step.reply = reply if has_written else reply[:100]
+            step.has_written = has_written
             run.steps.append(step)
             if not has_written or request.name.startswith(_IGNORED_COMMANDS):
                 return False

@@ -72,8 +72,10 @@ class Summary:
     """The results of all tests so far."""
 
     def __init__(self, config: pytest.Config, recorder: Recorder) -> None:
-        self._config, self._recorder = config, recorder
-        self._verdicts, self._causes = Counter[Verdict](), Counter[str]()
+        self._config = config
+        self._recorder = recorder
+        self._verdicts = Counter[Verdict]()
+        self._causes = Counter[str]()
         self._verdicts_by_site = defaultdict[str, list[Verdict]](list)
         self._findings: dict[str, str] = {}
         self._suspicions: dict[str, Finding] = {}
@@ -82,9 +84,13 @@ class Summary:
         self._untested: list[str] = []
         self._retried_sites: set[str] = set()
         self._unretried_writes: dict[str, str] = {}
-        self._over_limit_count = self._test_code_write_count = 0
-        self._request_count = self._fault_count = self._missed_write_count = 0
-        self._test_count = self._redis_test_count = 0
+        self._over_limit_count = 0
+        self._test_code_write_count = 0
+        self._request_count = 0
+        self._fault_count = 0
+        self._missed_write_count = 0
+        self._test_count = 0
+        self._redis_test_count = 0
         self._has_run_tests = False
         #: The results of the current test, and the descriptions of its new findings.
         self._audit = Audit()
@@ -112,7 +118,8 @@ class Summary:
             self._worker_results.append((item.session.items.index(item), self._audit, [], []))
 
     def begin_test(self, item: pytest.Item) -> None:
-        self._attempts, self._messages = [], []
+        self._attempts = []
+        self._messages = []
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
 
     def add_audit(self, audit: Audit) -> None:
@@ -132,7 +139,8 @@ class Summary:
     def add(self, attempt: Attempt) -> None:
         """Record an attempt of the current test."""
         self._attempts.append(attempt)
-        site, fired_site = attempt["site"], attempt.get("fired_site", "")
+        site = attempt["site"]
+        fired_site = attempt.get("fired_site", "")
         if self._is_settled(site):
             return
         if "untested" in attempt and self.wants_rerun(attempt):
@@ -195,7 +203,8 @@ class Summary:
     def _log_reports(self, hook: Any, reports: list[pytest.TestReport]) -> None:
         for report in reports:
             if self._messages and report.when == "call":
-                report.outcome, report.sections = "failed", []
+                report.outcome = "failed"
+                report.sections = []
                 report.longrepr = "\n\n".join(self._messages)
             hook.pytest_runtest_logreport(report=report)
         hook.pytest_runtest_logfinish(nodeid=reports[0].nodeid, location=reports[0].location)
@@ -227,7 +236,8 @@ class Summary:
     def _merge_worker_results(self) -> None:
         hook = self._config.hook
         for _, audit, attempts, held in sorted(self._worker_results, key=lambda each: each[0]):
-            self._attempts, self._messages = [], []
+            self._attempts = []
+            self._messages = []
             self.add_audit(audit)
             for attempt in attempts:
                 self.add(attempt)

@@ -78,7 +78,8 @@ class SentinelCore:
     def _start_turn(self, now: int) -> SentinelTurn:
         late_ms = now - max(self._last_turn_at, self.next_tick_at)
         self._last_turn_at = now
-        turn, self._reusable_turn = self._reusable_turn, None
+        turn = self._reusable_turn
+        self._reusable_turn = None
         if turn is None:
             turn = SentinelTurn(self.state, self._rng, now)
         turn.now = now
@@ -95,7 +96,8 @@ class SentinelCore:
             turn.emit_event(messages.LogLevel.WARNING, "+tilt", "#tilt mode entered")
 
     def _exit_tilt_if_due(self, turn: SentinelTurn) -> None:
-        since, period = self.state.tilt_since, self.state.timings.tilt_period
+        since = self.state.tilt_since
+        period = self.state.timings.tilt_period
         if since is not None and turn.now - since >= period:
             self.state.tilt_since = None
             turn.emit_event(messages.LogLevel.WARNING, "-tilt", "#tilt mode exited")

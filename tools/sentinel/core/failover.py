@@ -53,7 +53,8 @@ _PROMOTION_RESEND_MS: Final = 1_000
 
 def start_if_needed(turn: SentinelTurn, primary: Primary) -> None:
     """Start a failover if the primary is objectively down and no other is under way."""
-    down_since, now = primary.odown_since, turn.now
+    down_since = primary.odown_since
+    now = turn.now
     if down_since is None or primary.failover is not None:
         return
     if now < primary.earliest_failover_at and not _has_our_chosen_leader_failed(primary):
@@ -111,7 +112,8 @@ def _enter_stage(
 ) -> None:
     failover = primary.failover
     assert failover is not None
-    failover.stage, failover.stage_entered_at = stage, turn.now
+    failover.stage = stage
+    failover.stage_entered_at = turn.now
     level = LogLevel.NOTICE if instance is not None else LogLevel.WARNING
     name = stage.value.replace("_", "-")
     turn.emit_instance_event(level, f"+failover-state-{name}", instance or primary)
@@ -130,7 +132,8 @@ def advance(turn: SentinelTurn, primary: Primary) -> None:
 
 
 def _run_election_stage(turn: SentinelTurn, primary: Primary, failover: Failover) -> None:
-    state, waited_ms = turn.state, turn.now - failover.started_at
+    state = turn.state
+    waited_ms = turn.now - failover.started_at
     leader = election_winner(turn, primary, failover.epoch)
     if failover.is_forced and leader not in (None, state.my_id):
         # Another sentinel has won this epoch, and an epoch can only have one leader, so start a new
@@ -195,7 +198,8 @@ def select_best_replica(turn: SentinelTurn, primary: Primary) -> Replica | None:
     If the primary is down and all candidates report the primary role, choose one of those, because
     otherwise no failover would be possible.
     """
-    timings, now = turn.state.timings, turn.now
+    timings = turn.state.timings
+    now = turn.now
     is_down = primary.sdown_since is not None
     info_age_max = 5 * timings.ping_period if is_down else 3 * timings.info_period
     eligible = [
@@ -334,7 +338,8 @@ def demote_old_primary(turn: SentinelTurn, primary: Primary, replica: Replica) -
 
 def _reconfigure_replicas(turn: SentinelTurn, primary: Primary, failover: Failover) -> None:
     """Reconfigure the other replicas a few at a time, since syncing can make them unavailable."""
-    promoted, now = failover.promoted_replica, turn.now
+    promoted = failover.promoted_replica
+    now = turn.now
     assert promoted is not None
     others = [each for each in primary.replicas.values() if each is not promoted]
     busy = sum(each.reconf_state in (ReconfState.SENT, ReconfState.IN_PROGRESS) for each in others)
@@ -346,7 +351,8 @@ def _reconfigure_replicas(turn: SentinelTurn, primary: Primary, failover: Failov
             busy -= 1
         may_sync = replica.reconf_state is ReconfState.NONE and busy < primary.parallel_syncs
         if may_sync and send_replicaof(turn, replica, promoted.address):
-            replica.reconf_state, replica.reconf_sent_at = ReconfState.SENT, now
+            replica.reconf_state = ReconfState.SENT
+            replica.reconf_sent_at = now
             turn.emit_instance_event(LogLevel.NOTICE, "+slave-reconf-sent", replica)
             busy += 1
     if promoted.sdown_since is not None:
@@ -366,13 +372,15 @@ def _reconfigure_replicas(turn: SentinelTurn, primary: Primary, failover: Failov
         each.reconf_state is ReconfState.DONE or each.sdown_since is not None for each in others
     ):
         turn.emit_instance_event(LogLevel.WARNING, "+failover-end", primary)
-        failover.stage, failover.stage_entered_at = FailoverStage.SWITCH_ADDRESS, now
+        failover.stage = FailoverStage.SWITCH_ADDRESS
+        failover.stage_entered_at = now
 
 
 def _switch_to_promoted_replica(turn: SentinelTurn, primary: Primary, failover: Failover) -> None:
     assert failover.promoted_replica is not None
     old, new = primary.address, failover.promoted_replica.address
-    shown, new_shown = turn.state.announced_address(old), turn.state.announced_address(new)
+    shown = turn.state.announced_address(old)
+    new_shown = turn.state.announced_address(new)
     switch = f"{primary.name} {shown.host} {shown.port} {new_shown.host} {new_shown.port}"
     turn.emit_event(LogLevel.WARNING, "+switch-master", switch, primary)
     switch_primary_address(turn, primary, new)

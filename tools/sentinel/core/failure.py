@@ -42,14 +42,16 @@ def check_subjectively_down(turn: SentinelTurn, instance: Instance) -> None:
         instance.sdown_since = instance.sdown_changed_at = turn.now
         turn.emit_instance_event(LogLevel.WARNING, "+sdown", instance)
     elif not is_down and instance.sdown_since is not None:
-        instance.sdown_since, instance.sdown_changed_at = None, turn.now
+        instance.sdown_since = None
+        instance.sdown_changed_at = turn.now
         if isinstance(instance, DataInstance):
             instance.we_sent_script_kill = False
         turn.emit_instance_event(LogLevel.WARNING, "-sdown", instance)
 
 
 def _is_subjectively_down(turn: SentinelTurn, instance: Instance) -> bool:
-    now, waiting_since = turn.now, instance.link.ping_pending_since
+    now = turn.now
+    waiting_since = instance.link.ping_pending_since
     if waiting_since is not None:
         if now - waiting_since >= instance.down_after:
             return True
@@ -94,7 +96,9 @@ def check_objectively_down(turn: SentinelTurn, primary: Primary) -> None:
 
 def ask_peers_if_down(turn: SentinelTurn, primary: Primary, *, immediately: bool = False) -> None:
     """Ask the other sentinels whether the primary is down and, in an election, for votes."""
-    now, failover, period = turn.now, primary.failover, turn.state.timings.ask_period
+    now = turn.now
+    failover = primary.failover
+    period = turn.state.timings.ask_period
     is_election = failover is not None and failover.stage is FailoverStage.ELECTION
     is_urgent = is_election or primary.odown_since is None
     for peer in primary.peer_sentinels.values():
@@ -111,13 +115,18 @@ def ask_peers_if_down(turn: SentinelTurn, primary: Primary, *, immediately: bool
 
 
 def _send_is_master_down(turn: SentinelTurn, primary: Primary, peer: PeerSentinel) -> None:
-    state, failover = turn.state, primary.failover
+    state = turn.state
+    failover = primary.failover
     address = state.announced_address(primary.address)
     epoch = state.current_epoch if failover is None else failover.epoch
     if turn.send_command(
         peer,
         CommandKind.IS_MASTER_DOWN,
-        *("SENTINEL", "is-master-down-by-addr", address.host, str(address.port), str(epoch)),
+        "SENTINEL",
+        "is-master-down-by-addr",
+        address.host,
+        str(address.port),
+        str(epoch),
         "*" if failover is None else state.my_id,
         requires_saved_state=True,
     ):
@@ -126,7 +135,8 @@ def _send_is_master_down(turn: SentinelTurn, primary: Primary, peer: PeerSentine
 
 def on_is_master_down_reply(turn: SentinelTurn, event: ReplyReceived) -> None:
     """Record another sentinel's opinion of the primary, and its vote if it sent one."""
-    peer, reply = event.instance, event.reply
+    peer = event.instance
+    reply = event.reply
     if not isinstance(peer, PeerSentinel) or not isinstance(reply, list) or len(reply) != 3:
         return
     reports_down, vote, epoch = reply
@@ -135,7 +145,8 @@ def on_is_master_down_reply(turn: SentinelTurn, event: ReplyReceived) -> None:
     peer.down_reply_received_at = turn.now
     peer.reports_primary_down = reports_down == 1
     if vote != b"*":
-        peer.voted_leader_id, peer.vote_epoch = vote.decode("ascii", "replace"), epoch
+        peer.voted_leader_id = vote.decode("ascii", "replace")
+        peer.vote_epoch = epoch
     turn.mark_for_evaluation(peer.primary)
 
 

@@ -34,7 +34,8 @@ def on_hello(turn: SentinelTurn, event: HelloReceived) -> None:
     primary = state.primaries.get(name)
     address = _parse_address(host, port_text)
     primary_address = _parse_address(primary_host, primary_port)
-    epoch, config_epoch = parse_number(epoch_text, EPOCH_MAX), parse_number(config_text, EPOCH_MAX)
+    epoch = parse_number(epoch_text, EPOCH_MAX)
+    config_epoch = parse_number(config_text, EPOCH_MAX)
     if (
         primary is None
         or address is None
@@ -55,7 +56,8 @@ def on_hello(turn: SentinelTurn, event: HelloReceived) -> None:
     if is_newer_config(primary, config_epoch):
         _adopt_config(turn, primary, peer, primary_address, config_epoch)
     peer.hello_received_at = turn.now
-    peer.reported_config_epoch, peer.reported_current_epoch = config_epoch, epoch
+    peer.reported_config_epoch = config_epoch
+    peer.reported_current_epoch = epoch
 
 
 def is_newer_config(primary: Primary, config_epoch: int) -> bool:
@@ -116,7 +118,8 @@ def _adopt_config(
     turn: SentinelTurn, primary: Primary, peer: PeerSentinel, address: Address, config_epoch: int
 ) -> None:
     """Adopt a newer configuration received from any sentinel."""
-    state, old = turn.state, primary.address
+    state = turn.state
+    old = primary.address
     if state.is_same_address(old, address):
         primary.config_epoch = config_epoch
         if primary.failover is not None and primary.failover.epoch < config_epoch:

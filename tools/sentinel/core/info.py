@@ -16,12 +16,14 @@ _MAX_INFO_BYTES: Final = 1 << 20
 
 def on_info(turn: SentinelTurn, event: ReplyReceived) -> None:
     """Process an INFO reply, and reconfigure the instance if its role or primary is wrong."""
-    instance, reply = event.instance, event.reply
+    instance = event.instance
+    reply = event.reply
     if not isinstance(reply, bytes) or not isinstance(instance, Primary | Replica):
         return
     text = reply[:_MAX_INFO_BYTES].decode("utf-8", "replace")
     fields = dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
-    instance.info_text, instance.info_received_at = text, turn.now
+    instance.info_text = text
+    instance.info_received_at = turn.now
     _record_run_id(turn, instance, fields.get("run_id", ""))
     role = fields.get("role", "")
     if isinstance(instance, Primary):
@@ -30,7 +32,8 @@ def on_info(turn: SentinelTurn, event: ReplyReceived) -> None:
     else:
         _record_replica_info(turn, instance, fields)
     if role in ("master", "slave") and role != instance.reported_role:
-        instance.reported_role, instance.reported_role_changed_at = role, turn.now
+        instance.reported_role = role
+        instance.reported_role_changed_at = turn.now
         sign = "+" if instance_type(instance) == role else "-"
         turn.emit_instance_event(
             LogLevel.VERBOSE, f"{sign}role-change", instance, f"new reported role is {role}"
@@ -59,7 +62,8 @@ def _discover_replicas(turn: SentinelTurn, primary: Primary, fields: dict[str, s
         if not name.startswith("slave") or not name[5:].isdigit():
             continue
         parts = dict(part.split("=", 1) for part in value.split(",") if "=" in part)
-        host, found = parts.get("ip", ""), parse_port(parts.get("port", ""))
+        host = parts.get("ip", "")
+        found = parse_port(parts.get("port", ""))
         if found is None or not is_valid_host(host):
             continue
         address = Address(host, found)
@@ -98,7 +102,8 @@ def _record_replica_info(turn: SentinelTurn, replica: Replica, fields: dict[str,
 
 def _on_primary_role_reported(turn: SentinelTurn, replica: Replica) -> None:
     """Handle a replica that reports the primary role, whether or not we promoted it."""
-    primary, failover = replica.primary, replica.primary.failover
+    primary = replica.primary
+    failover = replica.primary.failover
     if failover is not None:
         if failover.promoted_replica is replica and failover.stage is FailoverStage.AWAIT_PROMOTION:
             on_promoted(turn, primary, replica)
@@ -146,7 +151,8 @@ def _is_safe_to_reconfigure(turn: SentinelTurn, replica: Replica, since: int) ->
 
 def _on_replica_role_reported(turn: SentinelTurn, replica: Replica) -> None:
     """Handle an instance that replicates from the current, the new or a wrong primary."""
-    primary, state = replica.primary, turn.state
+    primary = replica.primary
+    state = turn.state
     followed = Address(replica.primary_host, replica.primary_port)
     turn.resolve_host(followed.host)
     failover = primary.failover

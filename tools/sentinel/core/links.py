@@ -89,7 +89,8 @@ def _auth_command(state: SentinelState, instance: Instance) -> tuple[str, ...]:
         password = state.sentinel_pass or state.own_password
         user = state.sentinel_user if state.sentinel_pass else ""
     else:
-        user, password = primary_for(instance).auth_user, primary_for(instance).auth_pass
+        user = primary_for(instance).auth_user
+        password = primary_for(instance).auth_pass
     if not password:
         return ()
     return ("AUTH", user, password) if user else ("AUTH", password)
@@ -110,13 +111,15 @@ def on_connection_closed(turn: SentinelTurn, event: ConnectionClosed) -> None:
 
 
 def _reset_pubsub_connection(turn: SentinelTurn, link: Link) -> None:
-    link.pubsub_connection_id = link.pubsub_opened_at = None
+    link.pubsub_connection_id = None
+    link.pubsub_opened_at = None
     link.is_subscribed = False
     _schedule_reconnect(turn, link)
 
 
 def _reset_command_connection(turn: SentinelTurn, link: Link) -> None:
-    link.command_connection_id = link.command_opened_at = None
+    link.command_connection_id = None
+    link.command_opened_at = None
     link.pending_command_count = 0
     _schedule_reconnect(turn, link)
 
@@ -153,7 +156,8 @@ def force_reconnect(turn: SentinelTurn, instance: Instance) -> None:
 
 def _open_missing_connections(turn: SentinelTurn, instance: Instance) -> None:
     """Open any missing connections, limiting the rate of attempts."""
-    link, now = instance.link, turn.now
+    link = instance.link
+    now = turn.now
     if instance.address.port == 0:
         return
     is_connecting = link.command_connection_id is not None and link.command_opened_at is None
@@ -178,7 +182,9 @@ def _open_missing_connections(turn: SentinelTurn, instance: Instance) -> None:
 
 def _reconnect_if_silent(turn: SentinelTurn, instance: Instance) -> None:
     """Reconnect if nothing has been received for too long, since the connection may be dead."""
-    link, timings, now = instance.link, turn.state.timings, turn.now
+    link = instance.link
+    timings = turn.state.timings
+    now = turn.now
     oldest = now - timings.min_link_reconnect_period
     half = instance.down_after // 2
     if (
@@ -204,7 +210,8 @@ def run_periodic_tasks(turn: SentinelTurn, instance: Instance) -> None:
     """Run the periodic work that is due for an instance: connect, PING, INFO and hello."""
     _reconnect_if_silent(turn, instance)
     _open_missing_connections(turn, instance)
-    link, timings = instance.link, turn.state.timings
+    link = instance.link
+    timings = turn.state.timings
     if link.command_opened_at is None or link.pending_command_count >= MAX_PENDING_COMMANDS:
         return
     ping_period = min(timings.ping_period, max(100, instance.down_after // 4))
@@ -293,7 +300,8 @@ def send_hello_to_all(turn: SentinelTurn, primary: Primary) -> None:
 
 def on_pong(turn: SentinelTurn, event: ReplyReceived) -> None:
     """Handle a reply to PING. Only some replies count as a sign that the instance is up."""
-    instance, link = event.instance, event.instance.link
+    instance = event.instance
+    link = event.instance.link
     link.last_ping_reply_at = turn.now
     text = _reply_text(event.reply)
     if text.startswith(("PONG", "LOADING", "MASTERDOWN")):

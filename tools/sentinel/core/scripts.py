@@ -20,7 +20,8 @@ def running_count(jobs: list[ScriptJob]) -> int:
 
 def on_tick(turn: SentinelTurn) -> None:
     """Start queued scripts, and kill scripts that have timed out."""
-    jobs, timings = turn.state.script_jobs, turn.state.timings
+    jobs = turn.state.script_jobs
+    timings = turn.state.timings
     free = MAX_RUNNING_SCRIPTS - running_count(jobs)
     for job in jobs:
         if job.started_at is None and job.earliest_start_at <= turn.now and free > 0:
@@ -57,7 +58,8 @@ def on_script_ended(turn: SentinelTurn, event: ScriptEnded) -> None:
     if (
         event.signal or event.exit_status == _RETRY_EXIT_STATUS
     ) and job.attempt_count < MAX_SCRIPT_ATTEMPTS:
-        job.started_at, job.process_id = None, 0
+        job.started_at = None
+        job.process_id = 0
         job.earliest_start_at = turn.now + state.timings.script_retry_delay * 2 ** (
             job.attempt_count - 1
         )
@@ -76,6 +78,12 @@ def queue_client_reconfig_script(
     if primary.reconfig_script:
         old, new = turn.state.announced_address(old), turn.state.announced_address(new)
         turn.queue_script(
-            *(primary.reconfig_script, primary.name, role, "start"),
-            *(old.host, str(old.port), new.host, str(new.port)),
+            primary.reconfig_script,
+            primary.name,
+            role,
+            "start",
+            old.host,
+            str(old.port),
+            new.host,
+            str(new.port),
         )

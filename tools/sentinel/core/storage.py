@@ -177,7 +177,8 @@ def load_order_key(tokens: Sequence[str]) -> int:
 
 def apply_config_line(state: SentinelState, tokens: Sequence[str], now: int) -> None:
     """Apply a line, given without its leading `sentinel`, or raise SettingError."""
-    name, values = tokens[0].lower(), tokens[1:]
+    name = tokens[0].lower()
+    values = tokens[1:]
     if name in _GLOBAL_DIRECTIVES and len(values) == 1:
         attribute, read = _GLOBAL_DIRECTIVES[name]
         if name == "myid" and RUN_ID_PATTERN.fullmatch(values[0]) is None:
@@ -285,7 +286,8 @@ _OMITTED_DIRECTIVE_DEFAULTS: Final = {
 
 
 def _primary_config_lines(state: SentinelState, primary: Primary) -> list[tuple[object, ...]]:
-    name, current = primary.name, primary.address_for_clients
+    name = primary.name
+    current = primary.address_for_clients
     shown = state.announced_address(current)
     lines: list[tuple[object, ...]] = [
         ("monitor", name, shown.host, shown.port, primary.quorum),

@@ -13,7 +13,8 @@ def switch_primary_address(turn: SentinelTurn, primary: Primary, address: Addres
 
     Existing connections are kept, so that nothing is missed if the new primary fails too.
     """
-    state, old = turn.state, primary.address
+    state = turn.state
+    old = primary.address
     replicas = list(primary.replicas.values())
     promoted = next(
         (each for each in replicas if state.is_same_address(each.address, address)), None
@@ -23,7 +24,8 @@ def switch_primary_address(turn: SentinelTurn, primary: Primary, address: Addres
     primary.address = address
     primary.link = new_link(turn.now) if promoted is None else promoted.link
     primary.run_id = "" if promoted is None else promoted.run_id
-    primary.info_text, primary.info_received_at = "", None
+    primary.info_text = ""
+    primary.info_received_at = None
     primary.info_requested_at = turn.now - turn.state.timings.info_period
     primary.replicas.clear()
     known = [(each.address, each) for each in replicas if each is not promoted]
@@ -34,7 +36,8 @@ def switch_primary_address(turn: SentinelTurn, primary: Primary, address: Addres
         if added is None:
             continue
         if replica is None:
-            added.link, added.was_primary = old_link, True
+            added.link = old_link
+            added.was_primary = True
         else:
             _copy_replica_state(replica, added)
         turn.emit_instance_event(LogLevel.NOTICE, "+slave", added)
@@ -44,24 +47,32 @@ def switch_primary_address(turn: SentinelTurn, primary: Primary, address: Addres
 
 def _copy_replica_state(old: Replica, new: Replica) -> None:
     """Carry a replica's link and INFO data over to its entry under the new primary."""
-    new.link, new.run_id = old.link, old.run_id
-    new.sdown_since, new.sdown_changed_at = old.sdown_since, old.sdown_changed_at
+    new.link = old.link
+    new.run_id = old.run_id
+    new.sdown_since = old.sdown_since
+    new.sdown_changed_at = old.sdown_changed_at
     new.info_text = old.info_text
     new.info_received_at = old.info_received_at
     new.replication_offset = old.replication_offset
-    new.priority, new.is_announced = old.priority, old.is_announced
-    new.primary_host, new.primary_port = old.primary_host, old.primary_port
-    new.reported_role, new.was_primary = old.reported_role, old.was_primary
+    new.priority = old.priority
+    new.is_announced = old.is_announced
+    new.primary_host = old.primary_host
+    new.primary_port = old.primary_port
+    new.reported_role = old.reported_role
+    new.was_primary = old.was_primary
 
 
 def _reset_failover_state(turn: SentinelTurn, primary: Primary) -> None:
     primary.failover = None
-    primary.sdown_since = primary.odown_since = primary.rebooted_at = None
+    primary.sdown_since = None
+    primary.odown_since = None
+    primary.rebooted_at = None
     primary.expected_leader_id = ""
     primary.earliest_failover_at = primary.topology_changed_at = turn.now
     primary.failover_attempts = 0
     primary.we_sent_script_kill = False
-    primary.reported_role, primary.reported_role_changed_at = "master", turn.now
+    primary.reported_role = "master"
+    primary.reported_role_changed_at = turn.now
     for peer in primary.peer_sentinels.values():
         peer.reports_primary_down = False
 

@@ -53,13 +53,18 @@ class SentinelTurn:
 
     def take_outputs(self) -> Outputs:
         """Return the collected outputs, and reset them for the next step."""
-        must_save, is_crash = self.must_save_config, self.must_crash
-        self.must_save_config, self.must_crash, self.next_tick_at = False, False, None
+        must_save = self.must_save_config
+        is_crash = self.must_crash
+        self.must_save_config = False
+        self.must_crash = False
+        self.next_tick_at = None
         sends = self._commands_to_send
         events = self._events
         connects = self._connections_to_open
         closed = self._connections_to_close
-        scripts, killed, names = self._scripts_to_run, self._scripts_to_kill, self._hosts_to_resolve
+        scripts = self._scripts_to_run
+        killed = self._scripts_to_kill
+        names = self._hosts_to_resolve
         has_common_outputs = sends or events or connects or closed or must_save or is_crash
         if not (has_common_outputs or scripts or killed or names):
             return EMPTY_OUTPUTS
@@ -67,7 +72,9 @@ class SentinelTurn:
         self._events = []
         self._connections_to_open = []
         self._connections_to_close = []
-        self._scripts_to_run, self._scripts_to_kill, self._hosts_to_resolve = [], [], []
+        self._scripts_to_run = []
+        self._scripts_to_kill = []
+        self._hosts_to_resolve = []
         save = config_lines(self.state) if must_save else None
         if is_crash:
             return Outputs(save, events=events, must_crash=True)
@@ -115,7 +122,8 @@ class SentinelTurn:
 
     def describe_instance(self, instance: Instance) -> str:
         """Return `<type> <name> <ip> <port>`, plus ` @ ` and the primary for other instances."""
-        state, primary = self.state, primary_for(instance)
+        state = self.state
+        primary = primary_for(instance)
         own = state.announced_address(instance.address)
         name = instance.run_id if isinstance(instance, PeerSentinel) else primary.name
         if instance is primary:

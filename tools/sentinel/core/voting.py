@@ -36,7 +36,8 @@ def vote(turn: SentinelTurn, primary: Primary, epoch: int, candidate: str) -> No
     advance_current_epoch(turn, primary, epoch)
     if has_voted(primary, epoch) or state.current_epoch > epoch:
         return
-    primary.we_voted_for_id, primary.leader_epoch = candidate, epoch
+    primary.we_voted_for_id = candidate
+    primary.leader_epoch = epoch
     turn.request_config_save()
     turn.emit_event(LogLevel.WARNING, "+vote-for-leader", f"{candidate} {epoch}", primary)
     if candidate != state.my_id:

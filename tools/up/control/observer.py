@@ -217,7 +217,8 @@ class ClusterObserver:
         while True:
             await trio.sleep(_MEMBERSHIP_POLL_PAUSE_S)
             self._membership_report_event = trio.Event()
-            nodes, views = self._cluster.nodes[: self._event_log.node_count], {}
+            nodes = self._cluster.nodes[: self._event_log.node_count]
+            views = {}
             for node in nodes:
                 query = ("CLUSTER", "NODES")
                 text = await self._query_text(node.number, query) if node.is_up else ""
@@ -346,7 +347,8 @@ class ClusterObserver:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(prober.run)
             nursery.start_soon(self._poll_counters)
-            last = turn = 0
+            last = 0
+            turn = 0
             while self.event_stream.reader_count:
                 await trio.sleep(_LOAD_EVENT_PERIOD_S)
                 turn += 1

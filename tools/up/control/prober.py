@@ -80,7 +80,8 @@ class Prober:
 
     def use_active_rate(self) -> None:
         """Switch to the high request rate in response to cluster activity."""
-        was_idle, self._becomes_idle_at = self.is_idle, trio.current_time() + _IDLE_AFTER_S
+        was_idle = self.is_idle
+        self._becomes_idle_at = trio.current_time() + _IDLE_AFTER_S
         if was_idle:
             self._wakeup.set()
             self._wakeup = trio.Event()
@@ -147,8 +148,10 @@ class Prober:
 
     def take_stats_event(self) -> Event:
         """Return the results since the last report."""
-        stats, self._stats = self._stats, _ProbeStats()
-        reply_counts, self._reply_counts = self._reply_counts, Counter()
+        stats = self._stats
+        self._stats = _ProbeStats()
+        reply_counts = self._reply_counts
+        self._reply_counts = Counter()
         # A redirect is reported only if there is no worse result.
         worst = [
             result for result, _ in reply_counts.most_common() if result not in ("OK", "MOVED")
@@ -163,7 +166,8 @@ class Prober:
 
 
 async def _disconnect(client: _ProbeClient) -> None:
-    link, client.link = client.link, None
+    link = client.link
+    client.link = None
     if link is not None:
         with trio.CancelScope(shield=True):
             await link.aclose()

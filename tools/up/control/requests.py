@@ -18,12 +18,23 @@ from ...local.fault_kinds import ATTACHED, FAULT_KINDS, faults_of
 
 #: The actions on one node, whose effect the live page shows.
 NODE_ACTIONS: Final = (
-    *("kill", "stop", "pause", "isolate", "throttle", "heal", "restart", "wipe", "failover"),
+    "kill",
+    "stop",
+    "pause",
+    "isolate",
+    "throttle",
+    "heal",
+    "restart",
+    "wipe",
+    "failover",
 )
 #: The methods of `LocalCluster` that clients can call.
 _CALLABLE_METHODS: Final = (
     *(name for name in faults_of(ATTACHED) if name not in (*NODE_ACTIONS, "migrate")),
-    *("isolate", "heal", "free_disk", "clear_injected_errors"),
+    "isolate",
+    "heal",
+    "free_disk",
+    "clear_injected_errors",
 )
 DEFAULT_FREEZE_MS: Final = int(FAULT_KINDS["throttle"].settings["ms"])
 _FREEZE_MS_MAX: Final = 60_000
@@ -225,7 +236,8 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action | CallMethod 
         others = "/call/METHOD, /nodes, /slots/move, /shape, /reset, /inject-error or /requests"
         hint = f"POST to /nodes/N/VERB ({known}), {others}"
         raise HttpError(404, f"unknown path {path[:100]}", hint)
-    number, verb = int(found[1]), found[2]
+    number = int(found[1])
+    verb = found[2]
     if verb != "throttle":
         _reject_unknown_fields(body)
         return NodeAction(number, verb)
@@ -237,7 +249,9 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action | CallMethod 
 
 def _parse_inject_reply(body: Mapping[str, object]) -> InjectReply:
     _reject_unknown_fields(body, "key", "reply", "times", "command")
-    key, reply, command = body.get("key"), body.get("reply"), body.get("command")
+    key = body.get("key")
+    reply = body.get("reply")
+    command = body.get("command")
     if not isinstance(key, str) or not isinstance(reply, str) or not reply:
         hint = 'for example {"key": "k", "reply": "TRYAGAIN"}'
         raise HttpError(400, "'key' and 'reply' must be strings", hint)

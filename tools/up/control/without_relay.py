@@ -22,7 +22,8 @@ class NodeThrottle:
     """
 
     def __init__(self, cluster: LocalCluster, node: Node, ms: int) -> None:
-        self._should_stop, self._node = threading.Event(), node
+        self._should_stop = threading.Event()
+        self._node = node
         node.is_throttled = True
         self._thread = threading.Thread(
             target=self._run, args=(cluster, node, ms / 1000), name="clustrio-throttle", daemon=True

@@ -110,7 +110,8 @@ class Story:
         names = [token for token in tokens if "=" not in token]
         if verb == "shards":
             return self.on_shards(names, options)
-        before, start = len(self.world.recorded_events), self.world.queue.now
+        before = len(self.world.recorded_events)
+        start = self.world.queue.now
         text = getattr(self, f"on_{verb}")(names, options)
         return text or "\n".join(self._event_lines(before, start, options)) or "ok"
 
@@ -157,7 +158,8 @@ class Story:
         self.world.crash(self.world.node(names[0]))
 
     def on_stop(self, names: list[str], options: dict[str, str]) -> None:
-        world, name = self.world, names[0]
+        world = self.world
+        name = names[0]
         stop_gracefully(
             world,
             world.node(name),
@@ -201,7 +203,8 @@ class Story:
         pipe.stalled_packets = (None,)
 
     def on_crowd(self, names: list[str], options: dict[str, str]) -> None:
-        node, network = self.world.node(names[0]), self.world.network
+        node = self.world.node(names[0])
+        network = self.world.network
 
         def through(source: object, target: object, message: object) -> object:
             is_attach = isinstance(message, Envelope) and isinstance(message.message, AttachRequest)
@@ -276,7 +279,8 @@ class Story:
     # --- inspection -------------------------------------------------------------------------------
 
     def on_run(self, names: list[str], options: dict[str, str]) -> str:
-        before, start = len(self.world.recorded_events), self.world.queue.now
+        before = len(self.world.recorded_events)
+        start = self.world.queue.now
         self.world.run(int(names[0]))
         return "\n".join(self._event_lines(before, start, options)) or "nothing"
 

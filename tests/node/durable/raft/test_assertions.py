@@ -46,7 +46,8 @@ def vote_without_comparing_logs() -> Outputs:
 
 def ack_after_vote() -> Outputs:
     node = make_member(HardState(promised_term=1))
-    node.state.primary_id, node.state.is_attached_to_primary = "c", True
+    node.state.primary_id = "c"
+    node.state.is_attached_to_primary = True
     node.step("b", VoteRequest(2, LogPosition(1, 100), None), AFTER_PROMISES_MS)
     return node.on_log_written(100, AFTER_PROMISES_MS)
 

@@ -96,10 +96,8 @@ def test_durable_member_persists_longer_timeout_before_promising_it() -> None:
 
 
 def test_durable_member_votes_once_per_term() -> None:
-    voter, request = (
-        make_member(HardState(promised_term=1)),
-        VoteRequest(2, LogPosition(9, 0), None),
-    )
+    voter = make_member(HardState(promised_term=1))
+    request = VoteRequest(2, LogPosition(9, 0), None)
     assert [each.message for each in voter.step("b", request, 1).messages_to_send] == [Vote(2, 2)]
     assert not voter.step("c", request, 10_000).messages_to_send
 

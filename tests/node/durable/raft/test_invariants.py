@@ -16,7 +16,8 @@ from .test_core import make_member
 def primary() -> Member:
     """A primary whose log ends at offset 100, and is committed up to offset 50."""
     node = make_member(HardState(promised_term=1))
-    node.state.role, node.state.primary_state = Role.PRIMARY, PrimaryState(0, term_start_offset=10)
+    node.state.role = Role.PRIMARY
+    node.state.primary_state = PrimaryState(0, term_start_offset=10)
     node.step("b", Ack(1, 50, True), 1)
     assert node.commit_offset == 50
     return node

@@ -18,7 +18,9 @@ def test_paged_array_matches_dict_model_on_random_operations(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(elements, "PAGE_MAX_ELEMENTS", 4)
-    rng, array, expected = Random(seed), Array(), dict[int, bytes]()
+    rng = Random(seed)
+    array = Array()
+    expected = dict[int, bytes]()
     for step in range(1500):
         first = rng.randrange(100)
         indexes = range(first, first + rng.choice((1, 1, 1, 3, 11, 60)))
@@ -44,7 +46,8 @@ def test_paged_array_matches_dict_model_on_random_operations(
 
 def test_sparse_array_gaps_use_no_memory_or_time(node: MemoryNode) -> None:
     """A command that visited every index would never finish."""
-    last, size = MAX_ARRAY_LENGTH - 1, (1 << 63) - 1
+    last = MAX_ARRAY_LENGTH - 1
+    size = (1 << 63) - 1
     assert node.call("ARMSET", "k", 0, 1, 1 << 40, 2, last, 3) == 3
     assert node.call("MEMORY", "USAGE", "k") < 1000
     assert node.call("ARLEN", "k") == b"%d" % MAX_ARRAY_LENGTH

@@ -43,19 +43,45 @@ _UNUSUAL_ARGS = (
     "REV",
 )
 _TEXTS = (
-    *("a", "A", "ab", "", "Hello World", "hello", "x\ny", "é", "a longer text, " * 3, "nan", " 1"),
-    *("0", "1", "-7", "12", "255", "1.5", "-2.25", "0.1", "3.0", "-0.0", "1e3", "0x10", "inf"),
-    *("9223372036854775807", "9223372036854775808", "-9223372036854775808", "1e30", "1e-7"),
+    "a",
+    "A",
+    "ab",
+    "",
+    "Hello World",
+    "hello",
+    "x\ny",
+    "é",
+    "a longer text, " * 3,
+    "nan",
+    " 1",
+    "0",
+    "1",
+    "-7",
+    "12",
+    "255",
+    "1.5",
+    "-2.25",
+    "0.1",
+    "3.0",
+    "-0.0",
+    "1e3",
+    "0x10",
+    "inf",
+    "9223372036854775807",
+    "9223372036854775808",
+    "-9223372036854775808",
+    "1e30",
+    "1e-7",
 )
 _PATTERNS = {
     "EXACT": ("a", "hello", "", "12", "É"),
     "MATCH": ("a", "ELLO", "", "."),
     "GLOB": ("*", "a*", "[0-9]?", "*o W*", "H*"),
     "RE": (
-        *("^a", "^[0-9]+$", "l{2}o", "a|1", r"\d\.\d", "[[:upper:]]", "x.y", r"\<W", "^..$", "^$"),
-        *("", "(", "[a", "a\\", r"(a)\1", "a{2,1}", "[z-a]", "[[:huh:]]", "a**"),
+        "^a", "^[0-9]+$", "l{2}o", "a|1", r"\d\.\d", "[[:upper:]]", "x.y", r"\<W", "^..$", "^$",
+        "", "(", "[a", "a\\", r"(a)\1", "a{2,1}", "[z-a]", "[[:huh:]]", "a**",
     ),
-}
+}  # fmt: skip
 
 
 @pytest.fixture(scope="module")
@@ -147,7 +173,8 @@ def test_array_command_replies_match_redis(servers: _Servers, protocol: int, see
             requests += [_random_request(rng) for _ in range(60)]
             requests += [["ARSCAN", key, 0, _MAX_UINT64 - 1] for key in "ab"]
             for number, request in enumerate(requests):
-                our_reply, redis_reply = _call(ours, *request), _call(theirs, *request)
+                our_reply = _call(ours, *request)
+                redis_reply = _call(theirs, *request)
                 assert _are_replies_equivalent(request, our_reply, redis_reply), (
                     f"{our_reply}\n{redis_reply}\n{requests[number::-1]}"
                 )

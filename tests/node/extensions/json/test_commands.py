@@ -224,7 +224,8 @@ PATHS = (
 
 
 def random_command(rng: random.Random) -> list[Any]:
-    path, value = rng.choice(PATHS), serialization.serialize(random_value(rng, 2))
+    path = rng.choice(PATHS)
+    value = serialization.serialize(random_value(rng, 2))
     index = rng.randint(-3, 3)
     return rng.choice(
         [
@@ -251,13 +252,16 @@ def test_json_commands_match_on_parsed_and_serialized_documents(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rng = random.Random(f"{seed} json commands")
-    small, large, replica = MemoryNode(), MemoryNode(), MemoryNode()
+    small = MemoryNode()
+    large = MemoryNode()
+    replica = MemoryNode()
     small.call("HELLO", 3)
     large.call("HELLO", 3)
     for _ in range(300):
         command = random_command(rng)
         monkeypatch.setattr(documents, "PARSE_CACHE_MIN_DOCUMENT_BYTES", 1 << 30)
-        reply, text = small.call(*command), small.call("JSON.GET", "k")
+        reply = small.call(*command)
+        text = small.call("JSON.GET", "k")
         for args in small.take_propagated():
             replica.call(*args)
         monkeypatch.setattr(documents, "PARSE_CACHE_MIN_DOCUMENT_BYTES", 0)

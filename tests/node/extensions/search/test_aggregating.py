@@ -27,7 +27,7 @@ _EXPECTED_BY_REDUCER = {
 @pytest.fixture
 def node() -> MemoryNode:
     node = MemoryNode()
-    node.call(*["FT.CREATE", "i", "SCHEMA", "name", "TEXT", "color", "TAG", "price", "NUMERIC"])
+    node.call("FT.CREATE", "i", "SCHEMA", "name", "TEXT", "color", "TAG", "price", "NUMERIC")
     for name, color, price in (("apple", "red", 3), ("lime", "green", 20), ("cherry", "red", 4)):
         node.call("HSET", name, "name", name, "color", color, "price", price)
     return node
@@ -133,7 +133,8 @@ def test_ft_aggregate_addscores_returns_score_field(node: MemoryNode) -> None:
 
 
 def test_ft_aggregate_date_functions_match_python_datetime(seed: int) -> None:
-    random, template = Random(seed), "%F %T %j %a %B %y"
+    random = Random(seed)
+    template = "%F %T %j %a %B %y"
     for _ in range(500):
         seconds = random.randrange(5_000_000_000)
         time = datetime.fromtimestamp(seconds, UTC)

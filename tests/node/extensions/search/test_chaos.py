@@ -47,8 +47,11 @@ class SearchWorkload:
     """Runs one thread that writes and one that searches."""
 
     def __init__(self, cluster: LocalCluster, seed: int) -> None:
-        self._cluster, self._random, self._client = cluster, Random(seed), cluster.client()
-        self.write_count = self.search_count = 0
+        self._cluster = cluster
+        self._random = Random(seed)
+        self._client = cluster.client()
+        self.write_count = 0
+        self.search_count = 0
         #: MIGRATE can move a key past a search.
         self.may_miss_keys = False
 
@@ -83,7 +86,8 @@ class SearchWorkload:
                     assert "internal error" not in str(failure)  # noqa: PT017
 
         def go_on() -> None:
-            writes, searches = self.write_count + 20, self.search_count + 5
+            writes = self.write_count + 20
+            searches = self.search_count + 5
             wait_for(
                 lambda: (
                     any(each.done() and each.result() for each in threads)

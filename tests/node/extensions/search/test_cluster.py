@@ -16,9 +16,7 @@ from ....support.memory_node import CommandArg, Failure
 def shards() -> list[InMemoryShard]:
     shards: list[InMemoryShard] = []
     shards += [InMemoryShard(shards) for _ in range(3)]
-    assert (
-        shards[0].call_and_wait(*["FT.CREATE", "i", "SCHEMA", "t", "TEXT", "n", "NUMERIC"]) == "OK"
-    )
+    assert shards[0].call_and_wait("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "n", "NUMERIC") == "OK"
     for number in range(30):
         shards[number % 3].call_and_wait("HSET", f"key:{number:02}", "t", "word", "n", number)
     return shards
@@ -99,7 +97,8 @@ def test_partial_search_results_include_warning_when_shard_is_down(
     # Only the nodes that answer can get a definition.
     shards[1].call_and_wait("FLUSHALL")
     assert first.call_and_wait("FT.SEARCH", "i", "word", "LIMIT", 0, 0) == [10]
-    shards[0].is_down = shards[1].is_down = True
+    shards[0].is_down = True
+    shards[1].is_down = True
     assert "from node 3" in first.call_and_wait("FT.SEARCH", "i", "word")
 
 

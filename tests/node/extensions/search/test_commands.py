@@ -133,16 +133,14 @@ def test_ft_search_geo_radius_filter_works_across_antimeridian() -> None:
 def test_ft_explain_prints_parsed_query_tree(node: MemoryNode) -> None:
     query = '(@title:"red pie" -@color:{a|b*}) | ~@price:[(1 inf]=>{$weight: 2} | ab*'
     lines = [
-        *("UNION {", "  INTERSECT {", "    @title:EXACT {", "      @title:red", "      @title:pie"),
-        *("    }", "    NOT{", "      TAG:@color {", "        a", "        PREFIX{b*}", "      }"),
-        *(
-            "    }",
+        "UNION {", "  INTERSECT {", "    @title:EXACT {", "      @title:red", "      @title:pie",
+        "    }", "    NOT{", "      TAG:@color {", "        a", "        PREFIX{b*}", "      }",
+        "    }",
             "  }",
             "  OPTIONAL{",
             "    NUMERIC {1.000000 < @price <= inf} => { $weight: 2; }",
-        ),
-        *("  }", "  PREFIX{ab*}", "}", ""),
-    ]
+        "  }", "  PREFIX{ab*}", "}", "",
+    ]  # fmt: skip
     assert node.call("FT.EXPLAINCLI", "shop", query) == lines
     assert node.call("FT.EXPLAIN", "shop", query).decode() == "\n".join(lines)
 
@@ -245,7 +243,8 @@ def test_ft_search_indexes_and_returns_json_documents() -> None:
     node.call("HSET", "hash", "name", "apple")
     assert node.call("FT.SEARCH", "i", "*", "NOCONTENT") == [2, b"old", b"new"]
     assert node.call("FT.SEARCH", "i", "@tag:{a\\, b} @on:{true}", "RETURN", 1, "name") == [
-        *(1, b"new"),
+        1,
+        b"new",
         [b"name", b"Red pie"],
     ]
     reply = node.call("FT.SEARCH", "i", "@size:[7 7]", "SORTBY", "size")
@@ -271,7 +270,7 @@ def test_ft_search_finds_missing_and_empty_fields_when_indexed() -> None:
 
 def test_ft_create_honors_stopwords_and_nostem() -> None:
     node = MemoryNode()
-    node.call(*["FT.CREATE", "i", "STOPWORDS", "1", "red", "SCHEMA", "t", "TEXT", "NOSTEM"])
+    node.call("FT.CREATE", "i", "STOPWORDS", "1", "red", "SCHEMA", "t", "TEXT", "NOSTEM")
     node.call("HSET", "a", "t", "the red dogs")
     assert node.call("FT.SEARCH", "i", "the", "NOCONTENT") == [1, b"a"]
     assert node.call("FT.SEARCH", "i", "red") == [0]
@@ -340,7 +339,7 @@ def test_index_alias_works_with_ft_alter_and_ft_search_until_deleted(node: Memor
     assert node.call("FT.ALIASADD", "store", "shop") == "OK"
     assert node.call("FT.ALIASADD", "store", "shop") == Failure("Alias already exists")
     node.call("HSET", "item:1", "size", 5)
-    assert node.call(*["FT.ALTER", "store", "SCHEMA", "ADD", "size", "NUMERIC"]) == "OK"
+    assert node.call("FT.ALTER", "store", "SCHEMA", "ADD", "size", "NUMERIC") == "OK"
     assert node.call("FT.SEARCH", "store", "@size:[5 5]", "NOCONTENT") == [1, b"item:1"]
     assert node.call("FT.ALIASDEL", "store") == "OK"
     assert node.call("FT.ALIASDEL", "store") == Failure("Alias does not exist")
@@ -439,9 +438,16 @@ def test_acl_categories_of_search_commands_match_redis(rules: str, allowed: str)
     node = MemoryNode()
     node.call("ACL", "SETUSER", "ann", "on", "~*", *rules.split())
     requests = (
-        *("FT.SEARCH i *", "FT.TAGVALS i t", "FT.INFO i", "FT.EXPLAIN i *", "FT._LIST"),
-        *("FT.CREATE i SCHEMA t TEXT", "FT.ALTER i SCHEMA ADD t TEXT", "FT.ALIASADD a i"),
-        *("FT.DROPINDEX i", "_FT.CHANGE EMPTY i"),
+        "FT.SEARCH i *",
+        "FT.TAGVALS i t",
+        "FT.INFO i",
+        "FT.EXPLAIN i *",
+        "FT._LIST",
+        "FT.CREATE i SCHEMA t TEXT",
+        "FT.ALTER i SCHEMA ADD t TEXT",
+        "FT.ALIASADD a i",
+        "FT.DROPINDEX i",
+        "_FT.CHANGE EMPTY i",
     )
     passing = [
         each for each in requests if node.call("ACL", "DRYRUN", "ann", *each.split()) == "OK"

@@ -67,7 +67,8 @@ def _scan_documents(node: MemoryNode) -> dict[bytes, dict[bytes, bytes]]:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_search_index_matches_full_scan_after_random_writes(seed: int) -> None:
-    node, random = MemoryNode(), Random(seed)
+    node = MemoryNode()
+    random = Random(seed)
     node.set_effect_recording(seed == 0)  # Otherwise, the compiled core changes keys by itself.
     schema = ["SCHEMA", "text", "TEXT", "tag", "TAG", "number", "NUMERIC"]
     for _ in range(80):
@@ -98,7 +99,8 @@ def test_search_index_matches_full_scan_after_random_writes(seed: int) -> None:
 
 def test_search_watches_only_key_prefixes_of_existing_indexes() -> None:
     node = node_without_effect_recording()
-    effects, create = node.machine.keyspace.effects, ("SCHEMA", "t", "TEXT")
+    effects = node.machine.keyspace.effects
+    create = ("SCHEMA", "t", "TEXT")
     node.call("FT.CREATE", "i", "PREFIX", 1, "a:", *create)
     assert (effects.watched_prefixes, effects.wants_full_effects) == ((b"a:",), False)
     node.send(
@@ -121,7 +123,8 @@ def test_search_watches_only_key_prefixes_of_existing_indexes() -> None:
 def test_only_write_after_watch_aborts_exec_on_indexed_key(in_same_pipeline: bool) -> None:
     node = node_without_effect_recording()
     node.call("FT.CREATE", "i", "PREFIX", 1, "a:", "SCHEMA", "t", "TEXT")
-    write, watch = ("HSET", "a:1", "t", "word"), ("WATCH", "a:1")
+    write = ("HSET", "a:1", "t", "word")
+    watch = ("WATCH", "a:1")
     for requests, expected in (([write, watch], []), ([watch, write], None)):
         if not in_same_pipeline:
             node.send(requests.pop(0))
@@ -181,7 +184,8 @@ def test_numeric_index_range_queries_stay_correct_after_random_updates(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(columns, "_NUMBER_BUCKET_SIZE_MAX", 4)
-    numbers, random = columns.SortedNumbers(), Random(seed)
+    numbers = columns.SortedNumbers()
+    random = Random(seed)
     values: dict[int, float] = {}
     choices = [-inf, *range(9), inf]
     for number in range(1, 500):
@@ -208,7 +212,8 @@ def test_on_demand_term_frequencies_stay_correct_after_random_updates(
     monkeypatch.setattr(columns, "_POSTINGS_COUNTED_PER_BATCH", 2)
     monkeypatch.setattr(columns, "pause", tuple)
     schema = parse_schema([b"SCHEMA", b"text", b"TEXT"])
-    column, random = columns.TextColumn(schema.fields[0], schema), Random(seed)
+    column = columns.TextColumn(schema.fields[0], schema)
+    random = Random(seed)
     texts: dict[int, list[str]] = {}
     for number in range(1, 2000):
         texts[number] = random.choices("abcdefghij", range(1, 11), k=random.randrange(6))

@@ -13,10 +13,10 @@ pytest.importorskip("numpy")
 
 _SCHEMA = "t TEXT WEIGHT 0 c TAG n NUMERIC g GEO v VECTOR FLAT 6 TYPE FLOAT32 DIM 1"
 _QUERIES = (
-    *("*", "red", '"red pie"', "%red%", "w'r*'", "@c:{a*|w'?'|$p}", "@n:[$p inf]", "@n!=$p"),
-    *("@g:[$p 1 $p km]", "red=>[KNN $p @v $p AS n]", "@v:[VECTOR_RANGE $p $p]", "~red -pie"),
-    *("(red pie)=>{$slop: $p; $weight: $p}", "ismissing(@n)", "@t:''", "w'$p'", "%$p%"),
-)
+    "*", "red", '"red pie"', "%red%", "w'r*'", "@c:{a*|w'?'|$p}", "@n:[$p inf]", "@n!=$p",
+    "@g:[$p 1 $p km]", "red=>[KNN $p @v $p AS n]", "@v:[VECTOR_RANGE $p $p]", "~red -pie",
+    "(red pie)=>{$slop: $p; $weight: $p}", "ismissing(@n)", "@t:''", "w'$p'", "%$p%",
+)  # fmt: skip
 _FUNCTIONS = ("timefmt", "month", "geodistance", "split", "format", "substr", "case", "floor")
 _REDUCERS = ("SUM 1 @x", "STDDEV 1 @n", "AVG 1 @n", "QUANTILE 2 @n ?", "RANDOM_SAMPLE 2 @x ?")
 _REQUEST_TEMPLATES = (
@@ -26,7 +26,9 @@ _REQUEST_TEMPLATES = (
     "FT.AGGREGATE i * APPLY E AS x GROUPBY 1 F REDUCE R FILTER E",
     "FT.HYBRID i SEARCH Q SCORER S VSIM F $p KNN 2 K ? FILTER Q COMBINE RRF 2 WINDOW ? LOAD 1 F",
     "FT.HYBRID i SEARCH Q VSIM @v $p RANGE 2 RADIUS ? COMBINE LINEAR 2 ALPHA ? APPLY E AS x",
-    *("FT.EXPLAINCLI i Q", "FT.PROFILE i SEARCH QUERY Q", "FT.CURSOR READ i ?"),
+    "FT.EXPLAINCLI i Q",
+    "FT.PROFILE i SEARCH QUERY Q",
+    "FT.CURSOR READ i ?",
     "HSET ? t Q c ? n ? g ? v ?",
 )
 _VALUES = (
@@ -67,7 +69,8 @@ def _expand_placeholder(random: Random, placeholder: str) -> list[str | bytes]:
 
 @pytest.mark.slow
 def test_fuzzed_search_requests_cause_no_internal_errors(seed: int) -> None:
-    node, random = MemoryNode(), Random(seed)
+    node = MemoryNode()
+    random = Random(seed)
     node.call(
         "FT.CREATE", "i", "SCHEMA", *_SCHEMA.split(), "DISTANCE_METRIC", "COSINE", "x", "TEXT"
     )

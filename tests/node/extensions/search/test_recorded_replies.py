@@ -55,7 +55,8 @@ def test_ft_info_fields_are_in_same_order_as_redisearch() -> None:
     reader.feed(
         next(each["resp2"] for each in RECORDED_REPLIES if each["request"] == "FT.INFO i").encode()
     )
-    expected, node = _pairs_to_dict(reader.gets()), MemoryNode()
+    expected = _pairs_to_dict(reader.gets())
+    node = MemoryNode()
     for name in ("i", "other"):
         node.call("FT.CREATE", name, "SCHEMA", "t", "TEXT")
     for key in "ab":

@@ -52,7 +52,8 @@ def test_cluster_search_needs_no_acl_permission_for_internal_commands() -> None:
     with LocalCluster(
         2, 0, mode=PROCESSES_MODE, node_timeout_ms=LONG_NODE_TIMEOUT_MS, _internal=NO_RELAY_OPTIONS
     ) as cluster:
-        node, client = cluster.nodes[0], cluster.client()
+        node = cluster.nodes[0]
+        client = cluster.client()
         for key in ("a", "b"):
             client.hset(key, "t", "word")
         rules = ("~*", "+ft.create", "+ft.search", "+ts.queryindex")

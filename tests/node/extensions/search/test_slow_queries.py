@@ -90,8 +90,14 @@ def node(seed: int, monkeypatch: pytest.MonkeyPatch) -> InterleavingNode:
 @pytest.mark.parametrize(
     "query",
     [
-        *("*", "red -@n:[0 99]", '"red apple"', "%aple%", "@g:[0 0 900 km]", "*=>[KNN 4 @v $q]"),
-        *('"apple red"=>[KNN 12 @v $q]', "@v:[VECTOR_RANGE 400000 $q]"),
+        "*",
+        "red -@n:[0 99]",
+        '"red apple"',
+        "%aple%",
+        "@g:[0 0 900 km]",
+        "*=>[KNN 4 @v $q]",
+        '"apple red"=>[KNN 12 @v $q]',
+        "@v:[VECTOR_RANGE 400000 $q]",
     ],
 )
 def test_slow_search_result_reflects_data_at_end_of_query(

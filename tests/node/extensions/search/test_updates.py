@@ -46,7 +46,9 @@ def _indexing_failure_count(node: MemoryNode) -> int:
 def test_interrupted_initial_indexing_is_completed_by_next_query(
     column: type, method: str, failing_call: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    node, original, calls = _node_with_hashes(), getattr(column, method), iter(range(1, 9999))
+    node = _node_with_hashes()
+    original = getattr(column, method)
+    calls = iter(range(1, 9999))
 
     def fail_once(self: Any, argument: Any) -> Any:
         if next(calls) == failing_call:
@@ -65,7 +67,8 @@ def test_index_update_that_fails_halfway_is_retried(monkeypatch: pytest.MonkeyPa
     def fail(self: Any, documents: Any) -> None:
         raise MemoryError
 
-    node, logged = _node_with_hashes(), list[BaseException]()
+    node = _node_with_hashes()
+    logged = list[BaseException]()
     _create_index(node)
     with monkeypatch.context() as patch:
         patch.setattr(node.log, "exception", lambda text, failure: logged.append(failure))
@@ -78,7 +81,9 @@ def test_index_update_that_fails_halfway_is_retried(monkeypatch: pytest.MonkeyPa
 def test_extension_time_limit_does_not_interrupt_index_update(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    node, guard, add = _node_with_hashes(), ExtensionWatchdog(Config()), TextColumn.add
+    node = _node_with_hashes()
+    guard = ExtensionWatchdog(Config())
+    add = TextColumn.add
 
     def add_slowly(self: TextColumn, documents: Any) -> None:
         guard._overdue_command_number = THREAD_STATE.running_command.command_serial
@@ -92,7 +97,9 @@ def test_extension_time_limit_does_not_interrupt_index_update(
 def test_time_limit_during_stemming_does_not_lose_indexed_term(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    node, guard, stem_of = MemoryNode(), ExtensionWatchdog(Config()), tokenizing.stem_of
+    node = MemoryNode()
+    guard = ExtensionWatchdog(Config())
+    stem_of = tokenizing.stem_of
 
     def stem_slowly(word: str) -> str:
         if word == "running":

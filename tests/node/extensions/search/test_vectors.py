@@ -75,7 +75,8 @@ def test_knn_distance_is_correct_for_8_and_16_bit_vector_types(
 
 @pytest.mark.parametrize("offset", [0, 1_000_000])
 def test_vector_search_is_exact_even_far_from_origin(seed: int, offset: int) -> None:
-    node, random = node_with_vector_index(), Random(seed)
+    node = node_with_vector_index()
+    random = Random(seed)
     points = {b"%d" % n: (random.randrange(500), random.randrange(500)) for n in range(400)}
     for key, (x, y) in points.items():
         node.call("HSET", key, "n", key, "v", pack_float32(x + offset, y + offset))
@@ -169,7 +170,8 @@ def test_cosine_distance_is_independent_of_vector_magnitude() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("metric", ["L2", "IP", "COSINE"])
 def test_knn_with_small_k_matches_start_of_knn_with_large_k(metric: str, seed: int) -> None:
-    node, random = node_with_vector_index(metric=metric), Random(seed)
+    node = node_with_vector_index(metric=metric)
+    random = Random(seed)
     for number in range(9000):
         node.call("HSET", number, "v", pack_float32(random.gauss(), random.gauss()))
     query = pack_float32(0.3, -1)

@@ -8,9 +8,9 @@ import pytest
 from ....support.memory_node import Failure, MemoryClient, MemoryNode
 
 AGGREGATIONS = (
-    *("avg", "sum", "min", "max", "range", "count", "first", "last"),
-    *("std.p", "std.s", "var.p", "var.s", "twa"),
-)
+    "avg", "sum", "min", "max", "range", "count", "first", "last",
+    "std.p", "std.s", "var.p", "var.s", "twa",
+)  # fmt: skip
 
 
 def run_commands(node: MemoryClient, *lines: str) -> list[Any]:
@@ -51,7 +51,9 @@ def test_time_series_samples_can_be_added_read_and_deleted(node: MemoryNode) -> 
         "OK",
         100,
         [
-            *(120, 110, Failure("ERR TSDB: the key is not a TSDB key")),
+            120,
+            110,
+            Failure("ERR TSDB: the key is not a TSDB key"),
             Failure("ERR TSDB: invalid timestamp"),
         ],
         sample_rows((100, "1.5"), (110, "1e+20"), (120, "2")),
@@ -330,7 +332,9 @@ def test_ts_mget_and_mrange_return_all_matching_series(node: MemoryNode) -> None
         {"2": [{}, {"aggregators": ["min"]}, [[0, 2.0]]]},
         {
             "t=x": [
-                *({"t": "x"}, {"reducers": ["max"]}, {"sources": ["1", "2"]}),
+                {"t": "x"},
+                {"reducers": ["max"]},
+                {"sources": ["1", "2"]},
                 [[6, 3.0], [5, 2.0]],
             ]
         },

@@ -82,7 +82,8 @@ def _expected_buckets(
 
 
 def test_ts_range_aggregations_match_reference_model(seed: int) -> None:
-    node, rng = MemoryNode(), Random(seed)
+    node = MemoryNode()
+    rng = Random(seed)
     for number in range(60):
         key = f"key:{number}"
         samples = {rng.randrange(100): rng.choice((1.5, -2.0, 7.25, 0.0)) for _ in range(12)}
@@ -91,7 +92,9 @@ def test_ts_range_aggregations_match_reference_model(seed: int) -> None:
             node.call("TS.ADD", key, time, value)
         for name in (*_REFERENCE_AGGREGATORS, "twa"):
             start, end = sorted((rng.randrange(110), rng.randrange(110)))
-            size, alignment, empty = rng.randint(1, 40), rng.randrange(50), rng.random() < 0.5
+            size = rng.randint(1, 40)
+            alignment = rng.randrange(50)
+            empty = rng.random() < 0.5
             args = f"ALIGN {alignment} AGGREGATION {name} {size} {'EMPTY' if empty else ''}".split()
             found = node.call("TS.RANGE", key, start, end, *args)
             expected = _expected_buckets(samples, name, start, end, (size, alignment), empty=empty)
@@ -103,13 +106,20 @@ def test_ts_range_aggregations_match_reference_model(seed: int) -> None:
             for (_, text), (time, value) in zip(found, expected, strict=True):
                 same = isnan(value) and text == "NaN"
                 assert same or isclose(float(text), value, abs_tol=1e-9), (
-                    *(samples, start, end, args, time, text, value),
+                    samples,
+                    start,
+                    end,
+                    args,
+                    time,
+                    text,
+                    value,
                 )
 
 
 @pytest.mark.slow
 def test_compaction_rule_output_matches_ts_range_aggregation(seed: int) -> None:
-    node, rng = MemoryNode(), Random(seed)
+    node = MemoryNode()
+    rng = Random(seed)
     for name in (*_REFERENCE_AGGREGATORS, "twa"):
         source, target = f"{name}:a", f"{name}:b"
         node.call("TS.CREATE", source, "DUPLICATE_POLICY", "LAST")
@@ -132,7 +142,8 @@ def _compress_chunk(samples: Sequence[tuple[int, float]]) -> list[Any]:
     """Compress a chunk as RedisTimeSeries does, but without reusing the previous sample's bit
     lengths.
     """
-    bits, size = 0, 0
+    bits = 0
+    size = 0
 
     def add(number: int, width: int) -> None:
         nonlocal bits, size
@@ -143,7 +154,8 @@ def _compress_chunk(samples: Sequence[tuple[int, float]]) -> list[Any]:
     step = 0
     for index in range(1, len(samples)):
         difference = samples[index][0] - samples[index - 1][0]
-        change, step = difference - step, difference
+        change = difference - step
+        step = difference
         widths = [
             width for width in (5, 8, 11, 15, 32, 64) if -1 << width - 1 <= change < 1 << width - 1
         ]
@@ -165,7 +177,8 @@ def _compress_chunk(samples: Sequence[tuple[int, float]]) -> list[Any]:
 
 def test_compressed_redistimeseries_chunks_can_be_loaded(seed: int) -> None:
     rng = Random(seed)
-    time, samples = rng.randrange(1 << 40), []
+    time = rng.randrange(1 << 40)
+    samples = []
     for _ in range(150):
         time += rng.choice((1, 1000, 1000, 1000, rng.randrange(1, 1 << rng.randint(1, 40))))
         samples.append((time, rng.choice((0.0, 1.0, 2.5, rng.random()))))

@@ -31,7 +31,8 @@ def _cosine_similarity(one: list[float], other: list[float]) -> float:
 
 
 def test_vsim_is_exact_after_random_vadd_and_vrem(node: MemoryNode, seed: int) -> None:
-    random, expected = Random(seed), dict[bytes, list[float]]()
+    random = Random(seed)
+    expected = dict[bytes, list[float]]()
     for step in range(300):
         name = b"%d" % random.randrange(90)
         if random.random() < (0.8 if step > 200 else 0.3):
@@ -144,10 +145,8 @@ def _add_random_vectors(node: MemoryNode, random: Random, count: int, option: st
 @pytest.mark.slow
 def test_only_slow_vsim_searches_yield_to_other_clients(node: MemoryNode, seed: int) -> None:
     _add_random_vectors(node, Random(seed), 300)
-    runner, slow = (
-        install_manual_job_runner(node),
-        ("VSIM", "k", "ELE", 0, "FILTER", ".x == 7 or .x == 8"),
-    )
+    runner = install_manual_job_runner(node)
+    slow = ("VSIM", "k", "ELE", 0, "FILTER", ".x == 7 or .x == 8")
     assert len(node.call("VSIM", "k", "ELE", 0)) == 10
     assert node.call(*slow, "NOTHREAD") == []
     assert node.send_undecoded(slow) == b""
@@ -166,10 +165,12 @@ def test_vsim_result_is_unaffected_by_concurrent_writes(
 ) -> None:
     monkeypatch.setattr(searching, "_MAIN_THREAD_SEARCH_COST_MAX", 0)
     monkeypatch.setattr(searching, "_FILTER_BATCH_SIZE", 4)
-    random, other = Random(seed), node.connect()
+    random = Random(seed)
+    other = node.connect()
     _add_random_vectors(node, random, 40, option)
     request = ("VSIM", "k", "ELE", 0, "COUNT", 99, "WITHATTRIBS", "FILTER", ".x > 0")
-    expected, runner = node.call(*request), install_manual_job_runner(node)
+    expected = node.call(*request)
+    runner = install_manual_job_runner(node)
     assert len(expected) == 2 * 26
     assert node.send_undecoded(request) == b""
     while runner.jobs:

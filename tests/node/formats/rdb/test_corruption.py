@@ -70,7 +70,8 @@ def test_corrupt_dump_without_checksum_check_decodes_or_fails_cleanly(sample: Du
 
 @pytest.mark.parametrize("sample", _SAMPLES, ids=lambda sample: sample.name)
 def test_dump_payload_truncated_at_any_length_is_rejected(sample: DumpSample) -> None:
-    body, footer = sample.payload[:-10], sample.payload[-10:]
+    body = sample.payload[:-10]
+    footer = sample.payload[-10:]
     for size in range(len(body)):
         with pytest.raises(CorruptSnapshotError):
             decode_value_untrusted(body[:size] + footer, check_checksum=False)
@@ -146,7 +147,8 @@ def test_restore_in_core_has_same_results_as_python_for_mutated_payloads(
     count = requested if requested > _DEFAULT_FUZZ_INPUTS else 2000
     random = Random(request.config.option.seed)
     # A node that records all effects runs no write in the core.
-    in_python, in_core = MemoryNode(), node_without_effect_recording()
+    in_python = MemoryNode()
+    in_core = node_without_effect_recording()
     restore = in_core.machine.gate.commands_by_name[b"RESTORE"]
     restore_in_python = restore.function
     python_calls: list[None] = []

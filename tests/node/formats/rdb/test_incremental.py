@@ -31,13 +31,15 @@ def _partly_compressible_bytes(random: Random, size: int) -> bytes:
     """Return noise, zeros and repetitions, which compress to all kinds of tokens."""
     text = bytearray()
     while len(text) < size:
-        length, back = random.randrange(1, 300), random.randrange(1, 8000)
+        length = random.randrange(1, 300)
+        back = random.randrange(1, 8000)
         text += random.choice((random.randbytes(length), bytes(length), text[-back:][:length]))
     return bytes(text)
 
 
 def _decompress_in_chunks(packed: bytes, size: int, chunk_bytes: int) -> bytes:
-    decompressor, starts = Decompressor(size), range(0, len(packed), chunk_bytes)
+    decompressor = Decompressor(size)
+    starts = range(0, len(packed), chunk_bytes)
     text = b"".join(decompressor.feed(packed[start : start + chunk_bytes]) for start in starts)
     decompressor.finish()
     return text
@@ -78,7 +80,8 @@ def test_snapshot_fed_byte_by_byte_loads_same_value(sample: DumpSample) -> None:
 
 
 def _node_with_long_strings(seed: int) -> MemoryNode:
-    random, node = Random(seed), MemoryNode()
+    random = Random(seed)
+    node = MemoryNode()
     text = _partly_compressible_bytes(random, 140_000)
     node.send(
         ["SET", "string", text],
@@ -146,7 +149,8 @@ def test_aof_reader_reads_large_command_in_chunks(chunk_bytes: int) -> None:
     start = len(encode_command(commands[0]))
 
     def read(data: bytes) -> tuple[list[list[bytes]], int, int]:
-        reader, found = AofReader(), []
+        reader = AofReader()
+        found = []
         for offset in range(0, len(data), chunk_bytes):
             found += reader.feed(data[offset : offset + chunk_bytes])
         while more := reader.finish():

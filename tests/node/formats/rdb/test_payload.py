@@ -101,10 +101,10 @@ FIELD_TTL_BODIES_BY_TYPE: dict[int, bytes] = {
     + b"\0"
     + encode_uncompressed_strings(b"c", b"3"),
     op.HASH_LISTPACK_EXPIRING_PRE_GA: rdb_string(
-        listpack(*(b"a", b"1", b"5000", b"b", b"2", b"7000", b"c", b"3", b"0"))
+        listpack(b"a", b"1", b"5000", b"b", b"2", b"7000", b"c", b"3", b"0")
     ),
     op.HASH_LISTPACK_EXPIRING: pack("<q", 5000)
-    + rdb_string(listpack(*(b"a", b"1", b"5000", b"b", b"2", b"7000", b"c", b"3", b"0"))),
+    + rdb_string(listpack(b"a", b"1", b"5000", b"b", b"2", b"7000", b"c", b"3", b"0")),
 }
 
 

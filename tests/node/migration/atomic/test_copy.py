@@ -17,18 +17,26 @@ _TAG = f"{{{TAGS[0]}}}"
 _ADDITIONS = ("HSET @h # #", "SADD @e m#", "ZADD @z # #", "RPUSH @l #", "XADD @x * f #", "SET @# #")
 _WRITES = (
     *_ADDITIONS,
-    *("HINCRBY @h # 1", "HDEL @h # #", "HPEXPIRE @h #0 FIELDS 1 #", "HPERSIST @h FIELDS 1 #"),
-    *("HINCRBYFLOAT @h # 1", "HSETEX @h FXX PX #0 FIELDS 1 # #", "HSETNX @h # #", "SPOP @e"),
-    *("ZINCRBY @z 0.1 #", "ZADD @z XX GT # #", "ZREM @z #", "ZREMRANGEBYSCORE @z # 5"),
-    *("LPOP @l", "LPUSH @l #", "LSET @l 2 #", "LMOVE @l @other LEFT RIGHT", "SREM @e m#"),
-    *("XREADGROUP GROUP g c# COUNT 1 STREAMS @x >", "XAUTOCLAIM @x g c# 0 0 COUNT 1"),
-    *("XGROUP CREATE @x g 0", "XTRIM @x MAXLEN #", "APPEND @s #", "SETBIT @s # 1", "PFADD @p #"),
-    *("MSET @# # @# #", "SET @# # PX #0", "DEL @# @#", "RENAME @# @#", "JSON.SET @j $ #"),
-    *("EXPIRE @h 1#", "EXPIRE @l 1#", "PERSIST @h", "EXPIRE @z 1# GT"),
-)
+    "HINCRBY @h # 1", "HDEL @h # #", "HPEXPIRE @h #0 FIELDS 1 #", "HPERSIST @h FIELDS 1 #",
+    "HINCRBYFLOAT @h # 1", "HSETEX @h FXX PX #0 FIELDS 1 # #", "HSETNX @h # #", "SPOP @e",
+    "ZINCRBY @z 0.1 #", "ZADD @z XX GT # #", "ZREM @z #", "ZREMRANGEBYSCORE @z # 5",
+    "LPOP @l", "LPUSH @l #", "LSET @l 2 #", "LMOVE @l @other LEFT RIGHT", "SREM @e m#",
+    "XREADGROUP GROUP g c# COUNT 1 STREAMS @x >", "XAUTOCLAIM @x g c# 0 0 COUNT 1",
+    "XGROUP CREATE @x g 0", "XTRIM @x MAXLEN #", "APPEND @s #", "SETBIT @s # 1", "PFADD @p #",
+    "MSET @# # @# #", "SET @# # PX #0", "DEL @# @#", "RENAME @# @#", "JSON.SET @j $ #",
+    "EXPIRE @h 1#", "EXPIRE @l 1#", "PERSIST @h", "EXPIRE @z 1# GT",
+)  # fmt: skip
 _RARE_WRITES = (
-    *("ZPOPMIN @z", "ZUNIONSTORE @z 2 @z @z", "SMOVE @e @e m#", "RPOPLPUSH @l @l", "DEL @h"),
-    *("RENAME @h @h", "COPY @z @z REPLACE", "PEXPIRE @e #", "SORT @l STORE @l", "MOVE @h 1"),
+    "ZPOPMIN @z",
+    "ZUNIONSTORE @z 2 @z @z",
+    "SMOVE @e @e m#",
+    "RPOPLPUSH @l @l",
+    "DEL @h",
+    "RENAME @h @h",
+    "COPY @z @z REPLACE",
+    "PEXPIRE @e #",
+    "SORT @l STORE @l",
+    "MOVE @h 1",
 )
 
 
@@ -84,7 +92,8 @@ def test_target_and_its_replica_equal_source_after_random_writes(
     monkeypatch.setattr(exports, "_QUEUED_BYTES_MAX", rng.choice([3000, 1 << 20, 1 << 20]))
     monkeypatch.setattr(large_values, "LARGE_VALUE_BYTES", 0 if run % 4 else 1 << 20)
     monkeypatch.setattr(large_values, "PART_BYTES", 1000)
-    pair, replica = MigrationPair(cluster_databases=2), MemoryNode()
+    pair = MigrationPair(cluster_databases=2)
+    replica = MemoryNode()
     pair.a.set_effect_recording(False)
     for tag in TAGS[:2]:
         pair.a.send(*(_request(rng, tag, each) for each in _ADDITIONS * 40))

@@ -53,7 +53,8 @@ def forge(pair: MigrationPair, sender: ClusteredNode, text: str) -> None:
 
 
 def test_source_redirects_after_claim_but_keeps_keys_until_commit(pair: MigrationPair) -> None:
-    job, steps = pair.b.last_job(MigrationDirection.IMPORT), []
+    job = pair.b.last_job(MigrationDirection.IMPORT)
+    steps = []
     for _ in range(3):
         pair.deliver_packets_of(pair.a)
         pair.deliver_packets_of(pair.b)
@@ -112,11 +113,19 @@ def test_valid_offer_completes_handover(pair: MigrationPair) -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        *("", "\xff", "offer", "offer  {shard} 0-99 0", "offer x {shard} 0-99 0"),
-        *("offer {other} {shard} 0-99 0", "offer {name} {other} 0-99 0"),
-        *("offer {name} {shard} 0-100 0", "offer {name} {shard} 0-16384 0"),
-        *("offer {name} {shard} 0-99 -1", "offer {name} {shard} 0-99 99999999999999999999"),
-        *("offer {name} {shard} 0-99 99", "accepted {name}"),
+        "",
+        "\xff",
+        "offer",
+        "offer  {shard} 0-99 0",
+        "offer x {shard} 0-99 0",
+        "offer {other} {shard} 0-99 0",
+        "offer {name} {other} 0-99 0",
+        "offer {name} {shard} 0-100 0",
+        "offer {name} {shard} 0-16384 0",
+        "offer {name} {shard} 0-99 -1",
+        "offer {name} {shard} 0-99 99999999999999999999",
+        "offer {name} {shard} 0-99 99",
+        "accepted {name}",
     ],
 )
 def test_invalid_offer_moves_no_slots(pair: MigrationPair, text: str) -> None:

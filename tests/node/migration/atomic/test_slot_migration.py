@@ -90,7 +90,8 @@ def test_slot_migration_leaves_no_reference_cycles() -> None:
 def test_migration_target_syncs_aof_before_taking_slots() -> None:
     pair = pair_with_keys_sent()
     pair.release()
-    table, persistence = pair.b.cluster.routing_state.table, pair.b.machine.persistence
+    table = pair.b.cluster.routing_state.table
+    persistence = pair.b.machine.persistence
     persistence.aof_state = AofState.ON
     pair.b.files.request_fsync = lambda: 100
     pair.exchange_packets()
@@ -377,7 +378,8 @@ def test_cluster_info_counts_active_migrations_and_slot_trims() -> None:
 def test_slot_import_does_not_time_out_while_large_value_arrives_slowly() -> None:
     pair = MigrationPair()
     pair.begin()
-    job, target = pair.b.last_job(MigrationDirection.IMPORT), pair.b.machine
+    job = pair.b.last_job(MigrationDirection.IMPORT)
+    target = pair.b.machine
     start = b"*4\r\n$7\r\nCLUSTER\r\n$9\r\nSYNCSLOTS\r\n$4\r\nKEYS\r\n$9999\r\n"
     for data in (start, b"x", b"x"):
         target.process_input(pair.link.session, data)

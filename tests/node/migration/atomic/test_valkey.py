@@ -202,14 +202,17 @@ def test_export_to_valkey_converts_chunks_to_commands_that_recreate_keys() -> No
 def test_slot_import_throttles_source_while_compression_is_behind(
     source: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    pair, value = MigrationPair(), "v" * 40_000
+    pair = MigrationPair()
+    value = "v" * 40_000
     request: tuple[CommandArg, ...]
     if source == "Valkey":
         start_valkey_import(pair)
-        request, replies = ("SET", migrating_key(0), value), []
+        request = ("SET", migrating_key(0), value)
+        replies = []
     else:
         pair.begin()
-        request, replies = ("CLUSTER", "SYNCSLOTS", "KEYS", migrating_key(0), "=", value), ["OK"]
+        request = ("CLUSTER", "SYNCSLOTS", "KEYS", migrating_key(0), "=", value)
+        replies = ["OK"]
     assert pair.link.send(request) == replies
     monkeypatch.setattr(Compression, "is_behind", True)
     assert pair.link.send(request) == []

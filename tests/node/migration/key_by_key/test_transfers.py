@@ -136,7 +136,9 @@ def test_clients_wait_only_for_migrate_of_keys_they_use() -> None:
     other = node.connect()
     other.send(("MIGRATE", "h", 1, "b", 0, 100))
     second = node.transfers[-1]
-    for_a, for_b, for_all = node.connect(), node.connect(), node.connect()
+    for_a = node.connect()
+    for_b = node.connect()
+    for_all = node.connect()
     for_a.send(("GET", "a"))
     for_b.send(("GET", "b"))
     for_all.send(("FLUSHDB",))
@@ -154,7 +156,8 @@ def test_finishing_migrate_does_not_release_paused_writers() -> None:
     node.machine.parts[RequestHolds].pause(
         "test", PauseMode.WRITE, node.machine.clock.now_ms + 1000
     )
-    writer, reader = node.connect(), node.connect()
+    writer = node.connect()
+    reader = node.connect()
     writer.send(("SET", "c", "1"))
     reader.send(("GET", "a"))
     node.finish(transfer, b"a")

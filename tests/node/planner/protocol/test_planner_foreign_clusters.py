@@ -44,7 +44,8 @@ class TwoClusters:
         }
 
     def _probe(self, address: Address, probe: Probe, timeout_ms: int) -> None:
-        name, other = address.host, "ab".replace(address.host, "")
+        name = address.host
+        other = "ab".replace(address.host, "")
         ours = Declaration(1, name, name, None)
         identity = self.searches[name].on_probe(other, Address(other, 1), probe, ours, self.now)
         identity = identity._replace(has_all_slots=self._has_all_slots)

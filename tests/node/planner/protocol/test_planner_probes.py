@@ -20,7 +20,8 @@ class Prober:
     """A node that probes one address. Without a delay, the connections are refused."""
 
     def __init__(self, delay_ms: int | None, declaration: Declaration | None) -> None:
-        self.delay_ms, self.declaration = delay_ms, declaration
+        self.delay_ms = delay_ms
+        self.declaration = declaration
         self.sent: list[Probe] = []
         self.pending_probes: list[Probe] = []
         self.met_node_ids: list[str] = []

@@ -49,9 +49,17 @@ def test_planner_decoder_tolerates_extra_and_missing_optional_fields() -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        *(b"", b"Shape [1,1]", b"Probe []", b"Probe [-1]", b"Probe [true]", b"Probe [1.5]"),
-        *(b'Identity [5,"a\\r\\nb",null]', b'Identity [5,"n",[1,"a","b",[0,0]]]'),
-        *(b'Proposal [5,["fly","a"]]', b"SilentNodes [7]", b"Probe " + b"[" * 100_000),
+        b"",
+        b"Shape [1,1]",
+        b"Probe []",
+        b"Probe [-1]",
+        b"Probe [true]",
+        b"Probe [1.5]",
+        b'Identity [5,"a\\r\\nb",null]',
+        b'Identity [5,"n",[1,"a","b",[0,0]]]',
+        b'Proposal [5,["fly","a"]]',
+        b"SilentNodes [7]",
+        b"Probe " + b"[" * 100_000,
     ],
     ids=lambda text: text[:30],
 )
@@ -63,7 +71,8 @@ def test_malformed_planner_message_raises_value_error(text: bytes) -> None:
 def test_randomly_corrupted_planner_message_raises_only_value_error(seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(2_000):
-        text, at = encode(rng.choice(EXAMPLES)), rng.randrange(90)
+        text = encode(rng.choice(EXAMPLES))
+        at = rng.randrange(90)
         chunk = rng.choice((b"[]", b"null", b"{}", b'""', b"9", b",", b"\xff", b""))
         with suppress(ValueError):
             decode(text[:at] + chunk + text[at + rng.randrange(5) :])

@@ -71,7 +71,8 @@ def test_planner_picks_node_with_best_data_regardless_of_order(best: Member, oth
 
 
 def test_planner_does_not_promote_node_without_data_of_its_shard() -> None:
-    foreign, empty = replica("keys of another shard", (), has_keys=True), replica("empty", ())
+    foreign = replica("keys of another shard", (), has_keys=True)
+    empty = replica("empty", ())
     assert maybe_node_with_newest_data([foreign, empty]) is None
 
 
@@ -141,7 +142,8 @@ def test_restarted_replica_does_not_take_over_while_its_sibling_is_loading() -> 
     loading = replica("b", NEWER_HISTORY, may_accept_data_loss=True)._replace(
         availability=NodeAvailability.BRIEFLY_UNAVAILABLE
     )
-    nodes, shape = (silent(primary()), restarted, loading), Shape(1, 2)
+    nodes = (silent(primary()), restarted, loading)
+    shape = Shape(1, 2)
     layout = Layout(nodes, shape, (), _shard_rules(PlannerInput(nodes, shape)))
     plan = plan_succession(layout, layout.shards["primary"])
     assert plan.state is PlanState.WAITING

@@ -71,7 +71,8 @@ def test_planner_forgets_silent_node_only_if_replaced_or_overdue() -> None:
 
 def test_spare_substitutes_for_silent_replica_only_if_all_primaries_are_up() -> None:
     first, *others, last = cluster(3)
-    spare, silent = unconfigured("n-6"), last._replace(availability=NodeAvailability.UNRESPONSIVE)
+    spare = unconfigured("n-6")
+    silent = last._replace(availability=NodeAvailability.UNRESPONSIVE)
     found = plan([first, *others, silent, spare])
     assert found.step == Step(
         StepKind.REPLICATE, spare.node_id, ("2",), must_consent_node_ids=("2",)
@@ -371,7 +372,8 @@ def test_planner_appoints_a_witness_in_the_third_zone() -> None:
 
 def test_durable_shard_is_not_abandoned_while_it_may_own_slots() -> None:
     first, *others = durable_cluster()
-    report, known = first.self_report, first.self_report.durable_membership
+    report = first.self_report
+    known = first.self_report.durable_membership
     for doubtful in (
         report._replace(is_in_sync=False),
         report._replace(is_changing_slots_or_role=True),

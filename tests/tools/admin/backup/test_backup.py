@@ -37,11 +37,9 @@ def back_up_with_interference(
 
     Return the exit code and the JSON output.
     """
-    original, changes, lock = (
-        getattr(consistent_snapshot.SnapshotTransfer, step),
-        [change],
-        threading.Lock(),
-    )
+    original = getattr(consistent_snapshot.SnapshotTransfer, step)
+    changes = [change]
+    lock = threading.Lock()
 
     def interrupted(transfer: consistent_snapshot.SnapshotTransfer, *arguments: object) -> object:
         with lock:

@@ -33,7 +33,8 @@ def set_rule(call: Call, rule: bytes):
 def test_restore_detects_function_library_conflict_despite_quoted_name(
     cluster: LocalCluster, tmp_path: Path, option: str
 ) -> None:
-    first, path = cluster.nodes[0], tmp_path / "dump.rdb"
+    first = cluster.nodes[0]
+    path = tmp_path / "dump.rdb"
     first.call("FUNCTION", "LOAD", LIBRARY.format(1))
     code = LIBRARY.format(2).replace("name=shop", option).encode()
     path.write_bytes(build_snapshot(b"\xf5" + encode_string(code, False), b"\x00\x01c\x01x"))
@@ -45,7 +46,8 @@ def test_restore_detects_function_library_conflict_despite_quoted_name(
 def test_restore_loads_values_larger_than_maxmemory_clients(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
-    first, path = cluster.nodes[0], tmp_path / "dump.rdb"
+    first = cluster.nodes[0]
+    path = tmp_path / "dump.rdb"
     value = random.Random(1).randbytes(3 << 20)
     path.write_bytes(build_snapshot(b"\x00\x03{b}" + encode_string(value, False)))
     first.call("CONFIG", "SET", "maxmemory-clients", "1mb")
@@ -62,7 +64,8 @@ def test_restore_loads_values_larger_than_maxmemory_clients(
 def test_restore_rejects_metadata_commands_outside_allowlist(
     cluster: LocalCluster, tmp_path: Path, text: bytes
 ) -> None:
-    first, path = cluster.nodes[0], tmp_path / "dump.rdb"
+    first = cluster.nodes[0]
+    path = tmp_path / "dump.rdb"
     path.write_bytes(build_snapshot(metadata_field(*text.split()), b"\x00\x01c\x01x"))
     refused = run_admin("restore", first.address, path, "--yes").assert_exit_code(1)
     assert "not allowed" in refused.err
@@ -72,7 +75,8 @@ def test_restore_rejects_metadata_commands_outside_allowlist(
 def test_restore_shows_commands_and_warnings_before_confirmation_prompt(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
-    first, path = cluster.nodes[0], tmp_path / "dump.rdb"
+    first = cluster.nodes[0]
+    path = tmp_path / "dump.rdb"
     index = metadata_field(*b"_FT.CHANGE CREATE 1 fruit\x1b SCHEMA name TAG".split())
     library = b"\xf5" + encode_string(LIBRARY.format(42).encode(), False)
     path.write_bytes(build_snapshot(index, library, b"\xf1\x00\x01c\x01x", version=b"0017"))
@@ -85,7 +89,8 @@ def test_restore_shows_commands_and_warnings_before_confirmation_prompt(
 
 
 def test_restore_replays_extension_metadata_commands(tmp_path: Path) -> None:
-    extension, path = tmp_path / "rules.py", tmp_path / "dump.rdb"
+    extension = tmp_path / "rules.py"
+    path = tmp_path / "dump.rdb"
     extension.write_text(EXTENSION)
     path.write_bytes(build_snapshot(metadata_field(b"RULES.SET", b"strict"), b"\x00\x01c\x01x"))
     options = {"extension": str(extension)}

@@ -103,7 +103,8 @@ def source_url(deployment: Deployment, *more_rules: str, port: int | None = None
 
 def _possible_writes(number: int, rng: random.Random) -> list[list[Command]]:
     """Return the possible changes to a key. The first one creates it."""
-    kind, n = _KEY_TYPE_CODES[number % len(_KEY_TYPE_CODES)], rng.randrange(20)
+    kind = _KEY_TYPE_CODES[number % len(_KEY_TYPE_CODES)]
+    n = rng.randrange(20)
     group = number // (2 * len(_KEY_TYPE_CODES))
     key = f"{{{group}}}{kind}:{number}"
     # A key of the same type in the same slot.
@@ -164,7 +165,8 @@ def background_writes(
     deployment: Deployment, keys: int, seed: int, per_second: int = 300
 ) -> Iterator[None]:
     """Make random changes in the background."""
-    stopped, rng = threading.Event(), random.Random(seed)
+    stopped = threading.Event()
+    rng = random.Random(seed)
 
     def write() -> None:
         while not stopped.wait(0.1):

@@ -69,8 +69,13 @@ def test_live_import_and_rollback_leave_both_sides_identical(
     with ImportFollower(target, url, "--verify") as follower:
         line = follower.wait_for("following")
         assert [*line] == [
-            *("state", "feed", "lag_ms", "passes"),
-            *("keys_copied", "keys_waiting", "keys_verified"),
+            "state",
+            "feed",
+            "lag_ms",
+            "passes",
+            "keys_copied",
+            "keys_waiting",
+            "keys_verified",
         ]
         assert (line["feed"], line["keys_verified"] > 0) == ("tracking", True)
         assert "the target is missing importer" in follower.errors
@@ -438,7 +443,8 @@ def test_import_follower_memory_stays_bounded_with_large_values(source: ServerPr
 def test_import_works_with_tls_source_and_slow_link_to_target(
     target: ServerProcess, tmp_path: Path
 ) -> None:
-    authority, identity = trustme.CA(), str(tmp_path / "node.pem")
+    authority = trustme.CA()
+    identity = str(tmp_path / "node.pem")
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(identity)
     with ExitStack() as stack:

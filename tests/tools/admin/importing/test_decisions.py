@@ -34,7 +34,8 @@ def _synced_backlog() -> Backlog:
 
 
 def test_import_backlog_never_understates_lag(seed: int) -> None:
-    rng, backlog = random.Random(seed), _synced_backlog()
+    rng = random.Random(seed)
+    backlog = _synced_backlog()
     #: The time of the oldest write to each key that hasn't been copied.
     uncopied: dict[bytes, float] = {}
     for now in range(3, 2000):

@@ -184,12 +184,11 @@ if _IS_MATRIX_ENABLED:
             return subprocess.Popen([sys.executable, "-m", "rq.cli", "worker", "-q", *options])
 
         with ExitStack() as stack:
-            source, target = (
-                stack.enter_context(REDIS_8_8.start()),
-                stack.enter_context(start_clustrio()),
-            )
+            source = stack.enter_context(REDIS_8_8.start())
+            target = stack.enter_context(start_clustrio())
             old, new = (stack.enter_context(Redis(port=each.port)) for each in (source, target))
-            queue, running = Queue(connection=old), stack.enter_context(worker(source))
+            queue = Queue(connection=old)
+            running = stack.enter_context(worker(source))
             stack.callback(running.kill)
             follower = stack.enter_context(ImportFollower(target, source_url(source)))
             follower.wait_for("following")

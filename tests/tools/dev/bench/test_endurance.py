@@ -52,7 +52,8 @@ def test_unanswered_write_may_take_effect_after_a_later_write_but_not_be_undone(
 
 
 def test_old_unanswered_delete_does_not_excuse_a_missing_key() -> None:
-    history, now_s = KeyHistory([Write(1)], unanswered=[Write(ABSENT)]), LATE_EXECUTION_MAX_S
+    history = KeyHistory([Write(1)], unanswered=[Write(ABSENT)])
+    now_s = LATE_EXECUTION_MAX_S
     assert not history.check_read(1, now_s, now_s)
     assert history.check_read(ABSENT, now_s, now_s) == LOST
 

@@ -49,7 +49,12 @@ def test_limit_benchmark_run_reports_memory_and_latency() -> None:
         (sample,) = case.measure()
         metrics |= sample.metrics
     assert {*metrics} == {
-        *("maxmemory_mb", "peak_mb", "bound_mb", "p99_ms", "longest_ms", "duration_s")
+        "maxmemory_mb",
+        "peak_mb",
+        "bound_mb",
+        "p99_ms",
+        "longest_ms",
+        "duration_s",
     }
     assert all(each > 0 for each in metrics.values())
 

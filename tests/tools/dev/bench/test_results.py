@@ -62,7 +62,8 @@ def _section(name: str, measured: list[str], error: BaseException | None = None)
 
 
 def test_results_file_round_trips_with_one_line_per_sample(tmp_path: Path) -> None:
-    path, results = tmp_path / "results.json", {"failover": _results(0.25, 3)}
+    path = tmp_path / "results.json"
+    results = {"failover": _results(0.25, 3)}
     write_results(path, results)
     assert read_results(path) == results
     assert '{"server": "clustrio", "metrics": {"s": 0.25}},\n' in path.read_text(encoding="utf-8")
@@ -109,7 +110,8 @@ def test_section_without_results_is_an_error(tmp_path: Path) -> None:
 
 
 def test_interrupted_run_resumes_and_one_section_can_be_measured_again(tmp_path: Path) -> None:
-    paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
+    paths = (tmp_path / "results.json", tmp_path / "progress.json")
+    measured = list[str]()
     first, second = _section("a", measured), _section("b", measured)
     with pytest.raises(KeyboardInterrupt):
         record_sections(
@@ -125,14 +127,16 @@ def test_interrupted_run_resumes_and_one_section_can_be_measured_again(tmp_path:
 
 
 def test_progress_from_another_commit_is_discarded(tmp_path: Path) -> None:
-    paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
+    paths = (tmp_path / "results.json", tmp_path / "progress.json")
+    measured = list[str]()
     write_results(paths[1], {"a": SectionResults(evolve(CONDITIONS, commit="old"), {"a 1": []})})
     record_sections([_section("a", measured)], SETUP, CONDITIONS, *paths)
     assert measured == ["a 1", "a 2"]
 
 
 def test_failed_section_or_violation_is_counted_and_later_sections_run(tmp_path: Path) -> None:
-    paths, measured = (tmp_path / "results.json", tmp_path / "progress.json"), list[str]()
+    paths = (tmp_path / "results.json", tmp_path / "progress.json")
+    measured = list[str]()
     lossy = evolve(_section("b", measured), violations=lambda results: ["a write was lost"])
     sections = [_section("a", measured, ValueError()), lossy]
     assert record_sections(sections, SETUP, CONDITIONS, *paths) == 2

@@ -59,7 +59,8 @@ def test_wiped_node_rejoins_self_managed_cluster_with_new_id(
     local: LocalCluster, remote: RemoteCluster
 ) -> None:
     node = local.replicas_of(local.primary_of("key:0"))[0]
-    old_id, messages = node.node_id, []
+    old_id = node.node_id
+    messages = []
     for event in remote.events(remote.node_action("wipe", node.number) - 1, 120, is_quiet=True):
         messages.append(describe_event(event))
         if "the cluster is healthy" in messages[-1]:

@@ -450,7 +450,8 @@ def test_heal_restarts_a_node_that_was_killed_but_reports_a_crash(
     def shell(command: str) -> tuple[int, str]:
         return clustrio([*command.split(), "--name", "unshared"]), capsys.readouterr().err
 
-    killed, crashed = unshared.node(5), unshared.node(6)
+    killed = unshared.node(5)
+    crashed = unshared.node(6)
     os.kill(killed.pid, signal.SIGKILL)
     os.kill(crashed.pid, signal.SIGUSR2)
     wait_for(lambda: not (killed.is_running or crashed.is_running))

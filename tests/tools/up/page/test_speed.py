@@ -58,7 +58,8 @@ def _synthetic_event(number: int, t: float) -> dict[str, object]:
         beats = [[n, n % _NODES + 1] for n in range(1, 21)]
         return {"seq": number, "t": t, "what": "load", "beats": beats, **load}
     what = "cleared" if number // 1000 % 2 else "suspected"
-    node, by = number % _NODES + 1, number // _NODES % _PRIMARIES + 1
+    node = number % _NODES + 1
+    by = number // _NODES % _PRIMARIES + 1
     votes = {"count": 1, "needed": 11, "left": 0}
     return {"seq": number, "t": t, "what": what, "n": node, "by": by, **votes}
 
@@ -79,7 +80,8 @@ class _EventFeedHandler(SimpleHTTPRequestHandler):
             return
         self.send_response(200)
         self.end_headers()
-        frames, sent = self.painted_frames, 1
+        frames = self.painted_frames
+        sent = 1
         lines = [_hello_event()]
         try:
             while True:
@@ -130,7 +132,8 @@ def test_page_frame_takes_under_16_ms_with_40_nodes_and_1000_events_per_s(addres
 
 def _paint_frames(browser: Browser) -> int:
     """Feed events to the page while it paints some frames, and return the number of frames."""
-    start = painted = int(browser.page.evaluate("window.painted"))
+    start = int(browser.page.evaluate("window.painted"))
+    painted = start
     while painted < start + _FRAMES:
         _EventFeedHandler.painted_frames.put(painted)
         painted = int(browser.page.evaluate("window.painted"))

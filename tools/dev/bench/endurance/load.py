@@ -95,7 +95,8 @@ class Tally:
 
 def elements_of(key: str, version: int) -> list[bytes]:
     """Return the elements of a version of a key. A string has one, of 2 to 14 KB."""
-    text, start = compressible_text(), version * 7919 % 100_000
+    text = compressible_text()
+    start = version * 7919 % 100_000
     prefix = b"%d %s " % (version, key.encode())
     if key.startswith("string"):
         return [prefix + text[start : start + 2000 + version * 613 % 12_000]]
@@ -119,7 +120,8 @@ def version_of(key: str, reply: Reply) -> int | None:
 def _write_commands(key: str, version: int, ttl_s: int) -> list[Sequence[Argument]]:
     if version == ABSENT:
         return [("DEL", key)]
-    kind, elements = key.partition(":")[0], elements_of(key, version)
+    kind = key.partition(":")[0]
+    elements = elements_of(key, version)
     if kind == "string":
         return [("SET", key, *elements, *(("EX", ttl_s) if ttl_s else ()))]
     args: list[Argument] = []
@@ -136,7 +138,8 @@ class Load:
         self, addresses: Sequence[Address], context: ssl.SSLContext, key_count: int, tally: Tally
     ) -> None:
         self._tls_contexts = TlsContexts(context, context, context, lambda host: host)
-        self._addresses, self._tally = addresses, tally
+        self._addresses = addresses
+        self._tally = tally
         self._histories = {
             f"{_KEY_TYPES[number // _CLIENT_COUNT % len(_KEY_TYPES)]}:{number}": KeyHistory()
             for number in range(key_count)
@@ -199,7 +202,8 @@ class Load:
         return link
 
     async def _run_client(self, number: int) -> None:
-        rng, keys = Random(number), list(self._histories)[number::_CLIENT_COUNT]
+        rng = Random(number)
+        keys = list(self._histories)[number::_CLIENT_COUNT]
         client = OutcomeReportingClient(
             self._addresses,
             _REQUEST_TIMEOUT_S,
@@ -232,7 +236,8 @@ class Load:
     async def _read(self, client: OutcomeReportingClient, key: str) -> bool:
         """Read and check a key, and return whether a node answered."""
         name, *args = _READ_COMMANDS[key.partition(":")[0]]
-        sent_s, history = time.time(), self._histories[key]
+        sent_s = time.time()
+        history = self._histories[key]
         try:
             (reply,), address = await client.execute(key, [(name, key, *args)])
         except NotExecutedError as error:
@@ -260,7 +265,8 @@ class Load:
         ttl_s = rng.randint(2, 60) if version != ABSENT and rng.random() < _TTL_SHARE else 0
         uses_wait = self.has_filled and rng.random() < _WAIT_SHARE
         waits = [("WAIT", 1, _WAIT_TIMEOUT_MS)] if uses_wait else []
-        commands, history = _write_commands(key, version, ttl_s), self._histories[key]
+        commands = _write_commands(key, version, ttl_s)
+        history = self._histories[key]
         sent_s = time.time()
         write = Write(version, sent_s, sent_s + (ttl_s or inf) - _EXPIRY_TOLERANCE_S)
         try:

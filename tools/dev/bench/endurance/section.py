@@ -198,7 +198,8 @@ _PANEL_HEIGHT: Final = 120
 def _panel(samples: Sequence[Sample], resource: _Resource, top: int, end_min: float) -> list[str]:
     series = {name: _series(samples, name, f"long_lived_{resource.metric}") for name in _CLUSTERS}
     highest = max((value for values in series.values() for value in values), default=0)
-    limit, bottom = (int(highest) // 10 + 1) * 10, top + 18 + _PLOT_HEIGHT
+    limit = (int(highest) // 10 + 1) * 10
+    bottom = top + 18 + _PLOT_HEIGHT
     parts = [f'<text class="title" x="16" y="{top}">{resource.label}</text>']
     for value, y in ((0, bottom), (limit, bottom - _PLOT_HEIGHT)):
         parts += [
@@ -229,7 +230,8 @@ def _chart(samples: Sequence[Sample]) -> str:
     for number, resource in enumerate(_RESOURCES):
         parts += _panel(samples, resource, 32 + number * _PANEL_HEIGHT, end_min)
     for share, anchor in ((0, ""), (0.5, " middle"), (1, " end")):
-        x, label = _PLOT_LEFT + _PLOT_WIDTH * share, f"{end_min * share:.0f} min"
+        x = _PLOT_LEFT + _PLOT_WIDTH * share
+        label = f"{end_min * share:.0f} min"
         parts.append(f'<text class="quiet{anchor}" x="{x:.0f}" y="{axis_y}">{label}</text>')
     for number, name in enumerate(_CLUSTERS):
         x, y = _PLOT_LEFT + 180 * number, axis_y + 25

@@ -90,7 +90,8 @@ class SoakedCluster:
     """A cluster under load. Its problems are counted instead of raised, so that a run goes on."""
 
     def __init__(self, stack: ExitStack, name: str, directory: Path, node_timeout_ms: int) -> None:
-        self.name, self.tally = name, Tally(name)
+        self.name = name
+        self.tally = Tally(name)
         self._is_durable = name == DURABLE
         self._rng = Random(f"{_SEED} {name}")
         self._shard_count, self._replica_count = (2, 2) if self._is_durable else (3, 1)
@@ -121,9 +122,11 @@ class SoakedCluster:
     def running(self) -> Iterator[None]:
         """Run the cluster and its load during the block, and then check the data and the logs."""
         self._cluster.create(self._shard_count, self._replica_count)
-        nodes, directory = self._cluster.nodes, self._cluster.directory
+        nodes = self._cluster.nodes
+        directory = self._cluster.directory
         self._wait("the cluster is up", lambda: startup_pending_reason(nodes, take_snapshot(nodes)))
-        addresses, context = [Address(n.host, n.port) for n in nodes], client_tls_context(directory)
+        addresses = [Address(n.host, n.port) for n in nodes]
+        context = client_tls_context(directory)
         self._load = Load(addresses, context, _KEYS_PER_SHARD * self._shard_count, self.tally)
         self._load.start()
         self._wait("all keys are written", lambda: not self._load.has_filled)
@@ -206,7 +209,9 @@ class SoakedCluster:
 
     def _recover(self) -> None:
         """Restart stopped nodes, and wait until the cluster is healthy and acknowledges writes."""
-        self._has_recovered, nodes, counts = False, self._cluster.nodes, self.tally.counts
+        nodes = self._cluster.nodes
+        self._has_recovered = False
+        counts = self.tally.counts
         self._restart_exited_nodes()
         write_count = counts["acknowledged_writes"]
 
@@ -241,7 +246,8 @@ class SoakedCluster:
             return "none"
         if not self._upcoming_faults:
             self._upcoming_faults = self._rng.sample(list(self._faults), len(self._faults))
-        name, expected_primaries = self._upcoming_faults.pop(), self._primaries
+        name = self._upcoming_faults.pop()
+        expected_primaries = self._primaries
         try:
             self._recover()
             if self._primaries != expected_primaries:
@@ -292,7 +298,8 @@ class SoakedCluster:
             self._wait_for_replacement(node, slots)
 
     def _pause(self, node: Node, on_ready: Callable[[], object] = bool) -> None:
-        slots, timeout_s = node.myself().slots, self._node_timeout_ms / 1000
+        slots = node.myself().slots
+        timeout_s = self._node_timeout_ms / 1000
         self._open_loss_window(node, Failure("pause", inf))
         on_ready()
         with self._cluster.pause(node):

@@ -97,8 +97,10 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     rows = [["Trace", "Half: predicted", "Half: actual", "Twice: predicted", "Twice: actual"]]
     for name in SYNTHETIC_TRACES:
         misses = (
-            *(percent(name, middle, "predicted_at_half"), percent(name, half, "recent")),
-            *(percent(name, middle, "predicted_at_twice"), percent(name, twice, "recent")),
+            percent(name, middle, "predicted_at_half"),
+            percent(name, half, "recent"),
+            percent(name, middle, "predicted_at_twice"),
+            percent(name, twice, "recent"),
         )
         rows.append([name, *(f"{each:.1f}" for each in misses)])
     yield Table("miss-ratio-curve", rows, _GUIDE)

@@ -39,7 +39,8 @@ class Replayer(ExitStack):
     def __init__(self, command: Sequence[str]) -> None:
         super().__init__()
         directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
-        library, file = directory / "clock.so", directory / "ahead"
+        library = directory / "clock.so"
+        file = directory / "ahead"
         source = Path(__file__).with_name("clock.c")
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
         file.write_bytes(bytes(8))
@@ -65,7 +66,9 @@ class Replayer(ExitStack):
                 encode(["EVALSHA", digest, 1, f"{key:0{KEY_BYTES}}", size])
                 for key, size in enumerate(trace.value_sizes)
             ]
-            started_s, clock_offset_s, count = time.monotonic(), 0.0, len(trace.requested_keys)
+            started_s = time.monotonic()
+            clock_offset_s = 0.0
+            count = len(trace.requested_keys)
             for step in range(_CLOCK_STEPS_PER_TRACE):
                 clock_offset_s = max(
                     clock_offset_s,

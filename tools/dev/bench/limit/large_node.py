@@ -68,7 +68,8 @@ def _save_and_restart(cluster: LocalCluster, key_count: int) -> dict[str, float]
         node.call("BGSAVE")
         wait(lambda: node.info("persistence")["rdb_bgsave_in_progress"] == "0", "BGSAVE ends")
 
-    node, wait = cluster.nodes[0], partial(cluster.wait_for, timeout_s=_TIMEOUT_S)
+    node = cluster.nodes[0]
+    wait = partial(cluster.wait_for, timeout_s=_TIMEOUT_S)
     metrics = _timed(cluster, "save", save)
     node.kill()
     started_s = time.monotonic()
@@ -92,8 +93,10 @@ def _sync_and_fail_over(cluster: LocalCluster, writer: LoadWriter) -> dict[str, 
             if time.monotonic() > deadline_s:
                 raise LocalServerError(f"{replica} didn't finish its full sync:\n{replica.log()}")
 
-    primary, replica = cluster.nodes[0], cluster.nodes[-1]
-    key, key_count = key_served_by(primary), primary.call_int("DBSIZE")
+    primary = cluster.nodes[0]
+    replica = cluster.nodes[-1]
+    key = key_served_by(primary)
+    key_count = primary.call_int("DBSIZE")
     metrics = _timed(cluster, "sync", sync)
     crash_at_s = time.monotonic() + SETTLE_S
     while time.monotonic() < crash_at_s:
@@ -122,7 +125,8 @@ def _measure(name: str, server: ClusterServer, divisor: int, most_keys: int) -> 
         cluster.wait_for_ok(_TIMEOUT_S)
         with open_writer() as writer:
             metrics = _timed(cluster, "fill", partial(writer.send_requests, most_keys // divisor))
-        key_count, memory_bytes = node.call_int("DBSIZE"), anonymous_memory_bytes(node.pid)
+        key_count = node.call_int("DBSIZE")
+        memory_bytes = anonymous_memory_bytes(node.pid)
         if name == CLUSTRIO or divisor == 1:
             metrics |= _save_and_restart(cluster, key_count)
         if divisor == 2:

@@ -59,7 +59,8 @@ def _write_during_slow_save(command: str, trial: TrialServer) -> None:
 
 
 def _write_during_full_sync(trial: TrialServer) -> dict[str, float]:
-    writer, replica = _fill_past_maxmemory(trial, string_load(1000)), trial.start_another_server()
+    writer = _fill_past_maxmemory(trial, string_load(1000))
+    replica = trial.start_another_server()
     replica.replicate_from(trial)
     deadline_s = time.monotonic() + _FULL_SYNC_TIMEOUT_S
     writer.overwrite_until(
@@ -124,14 +125,18 @@ _BOUNDED_CASES: Final = (
     ),
     _loads_case(
         "Strings, lists, hashes, strings",
-        *(string_load(300), loads.LIST_LOAD, loads.HASH_LOAD, string_load(5000)),
+        string_load(300),
+        loads.LIST_LOAD,
+        loads.HASH_LOAD,
+        string_load(5000),
     ),
     _loads_case(
         "Sets, sorted sets, streams", loads.SET_LOAD, loads.SORTED_SET_LOAD, loads.STREAM_LOAD
     ),
     _loads_case(
         "Large collections of each type, strings",
-        *(*loads.LARGE_COLLECTION_LOADS, string_load(20_000)),
+        *loads.LARGE_COLLECTION_LOADS,
+        string_load(20_000),
     ),
     _loads_case("Strings, lists and hashes that grow", *loads.GROWING_VALUE_LOADS),
     peak_memory_case(
@@ -146,7 +151,9 @@ _BOUNDED_CASES: Final = (
 _OTHER_TYPE_CASES: Final = (
     _loads_case(
         "Strings, JSON documents of 4 KB, strings",
-        *(string_load(1000), json_document_load(40), string_load(20_000)),
+        string_load(1000),
+        json_document_load(40),
+        string_load(20_000),
     ),
     _loads_case(
         "JSON documents of 300 bytes, 300 KB and 4 KB", *map(json_document_load, (3, 3000, 40))

@@ -49,7 +49,8 @@ def _plot(
 
 
 def _server_plots(results: SectionResults, server: str, top: int, step: float) -> Iterator[str]:
-    totals, gap = results.cases[server][0].metrics, 12
+    totals = results.cases[server][0].metrics
+    gap = 12
     yield _text("title", 16, top + 20, results.label(server))
     top += 46
     for number, event in enumerate(EVENTS, 1):
@@ -60,7 +61,8 @@ def _server_plots(results: SectionResults, server: str, top: int, step: float) -
             f'width="{width:.1f}" height="{2 * _PLOT_HEIGHT + gap}"/>'
         )
         yield _text("quiet middle", x + width / 2, top - 5, number)
-    rate, answered = totals["offered_per_s"], results.values(server, server, "answered_per_s")
+    rate = totals["offered_per_s"]
+    answered = results.values(server, server, "answered_per_s")
     heights = [each / rate / _THROUGHPUT_MAX for each in answered]
     labels = {0: "0", 1 / _THROUGHPUT_MAX: f"{rate:,.0f}/s"}
     yield from _plot("throughput", heights, labels, top + _PLOT_HEIGHT, step)
@@ -72,7 +74,8 @@ def _server_plots(results: SectionResults, server: str, top: int, step: float) -
 def draw_chart(results: SectionResults) -> str:
     """Return the chart as SVG."""
     end_s = int(max(results.median(server, server, "duration_s") for server in results.cases))
-    step, axis_y = _PLOT_WIDTH / end_s, _LEGEND_HEIGHT + _SERVER_HEIGHT * len(results.cases) + 4
+    step = _PLOT_WIDTH / end_s
+    axis_y = _LEGEND_HEIGHT + _SERVER_HEIGHT * len(results.cases) + 4
     height = axis_y + 16
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" height="{height}" '

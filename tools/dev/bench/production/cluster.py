@@ -120,7 +120,9 @@ class RoutedCluster:
         directory: Path,
         options: Mapping[str, str],
     ) -> None:
-        self._stack, self._command, self.directory = stack, command, directory
+        self._stack = stack
+        self._command = command
+        self.directory = directory
         self._engine = ProcessEngine(keeps_data=False)
         stack.callback(self._engine.close)
         #: The current members, and all nodes that were ever started.
@@ -167,7 +169,8 @@ class RoutedCluster:
 
     def start_nodes(self, count: int) -> list[Node]:
         """Start unconfigured nodes on new machines."""
-        ports, config = Ports(PORT, _BUS_PORT, PORT, _BUS_PORT), self.directory / "server.conf"
+        ports = Ports(PORT, _BUS_PORT, PORT, _BUS_PORT)
+        config = self.directory / "server.conf"
         for index in range(len(self.all_nodes), len(self.all_nodes) + count):
             prefix = self._stack.enter_context(routed_machine(index + 1))
             command = (*prefix, *self._command, str(config), "--bind", machine_host(index + 1))
@@ -190,7 +193,8 @@ class RoutedCluster:
 
     def join(self) -> None:
         """Introduce all members to each other, which is faster than waiting for gossip."""
-        ids, meet_at_s = {node: node.node_id for node in self.nodes}, 0.0
+        ids = {node: node.node_id for node in self.nodes}
+        meet_at_s = 0.0
 
         def unmet_pairs() -> list[tuple[Node, Node]]:
             nonlocal meet_at_s

@@ -36,7 +36,8 @@ def key_of(number: int) -> bytes:
 
 def value_of(number: int, version: int) -> bytes:
     """Return a value. The sizes vary, because a single size would favor one of the allocators."""
-    start, size = (number + version) * 7919 % 100_000, VALUE_BYTES - 256 + number * 613 % 513
+    start = (number + version) * 7919 % 100_000
+    size = VALUE_BYTES - 256 + number * 613 % 513
     return (b"%d %d " % (version, number) + compressible_text()[start : start + size])[:size]
 
 

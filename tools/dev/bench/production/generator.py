@@ -82,15 +82,18 @@ class _Link:
     """A non-blocking connection. The methods that do I/O raise OSError if it fails."""
 
     def __init__(self, host: str, context: ssl.SSLContext, now_s: float, is_readonly: bool) -> None:
-        self.host, self.is_readonly = host, is_readonly
+        self.host = host
+        self.is_readonly = is_readonly
         self.socket = socket.socket()
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.socket.setblocking(False)
         self.socket.connect_ex((host, PORT))
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
         self._reader = hiredis.Reader()
-        self._plaintext, self._ciphertext = bytearray(), bytearray()
+        self._plaintext = bytearray()
+        self._ciphertext = bytearray()
         self.pending: deque[_Request | _Internal] = deque()
         self._waiting_since_s = now_s
         for command in [APP_LOGIN, ("READONLY",)] if is_readonly else [APP_LOGIN]:
@@ -142,8 +145,10 @@ class _Generator:
     """Follows redirects, and repeats the requests of a failed connection. All are idempotent."""
 
     def __init__(self, traffic: Traffic, directory: Path, seed_host: str) -> None:
-        self._traffic, self._context = traffic, client_tls_context(directory)
-        self.recording, self._rng = Recording(), Random(0)
+        self._traffic = traffic
+        self._context = client_tls_context(directory)
+        self.recording = Recording()
+        self._rng = Random(0)
         # Unlike epoll, select() has timeouts of less than a millisecond.
         self._selector = selectors.SelectSelector()
         self._links: dict[tuple[str, bool], _Link] = {}
@@ -152,13 +157,16 @@ class _Generator:
         self._listed_hosts = {seed_host}
         #: The requests that wait for a connection to a primary, or for their next attempt.
         self._parked: dict[str, deque[_Request]] = {}
-        self._issued_count = self._finished_count = 0
-        self._now_s = self._refresh_at_s = 0.0
+        self._issued_count = 0
+        self._finished_count = 0
+        self._now_s = 0.0
+        self._refresh_at_s = 0.0
         self._link(seed_host, is_readonly=False)
 
     def run(self, origin_s: float, should_stop: Callable[[], bool]) -> None:
         """Send requests from the monotonic time `origin_s`, and finish the pending ones."""
-        self._refresh_at_s = maintain_at_s = time.monotonic() - origin_s
+        maintain_at_s = time.monotonic() - origin_s
+        self._refresh_at_s = maintain_at_s
         is_stopping = False
         while not is_stopping or self._finished_count < self._issued_count:
             ready = self._selector.select(_TICK_S - (time.monotonic() - origin_s) % _TICK_S)
@@ -167,7 +175,8 @@ class _Generator:
                 self._receive(key.data)
             self._now_s = time.monotonic() - origin_s
             if self._now_s >= maintain_at_s:
-                maintain_at_s, is_stopping = self._now_s + _RETRY_S, should_stop()
+                maintain_at_s = self._now_s + _RETRY_S
+                is_stopping = should_stop()
                 self._maintain()
             if not is_stopping:
                 self._issue_due_requests()
@@ -205,7 +214,8 @@ class _Generator:
         return link
 
     def _send(self, link: _Link, request: _Request) -> None:
-        number, version = request.number, request.version
+        number = request.number
+        version = request.version
         command = read_command(number) if version is None else write_command(number, version)
         link.enqueue(request, encode(command), self._now_s)
 
@@ -326,7 +336,8 @@ class _Generator:
         self, request: _Request, error: str = "", reply: str = "", link: _Link | None = None
     ) -> None:
         """Record the outcome, and print the first error of each kind in a series."""
-        second, errors = int(request.due_s), self.recording.errors
+        second = int(request.due_s)
+        errors = self.recording.errors
         if error and error not in errors[second] and error not in errors[second - 1]:
             source = f" from {link.host}{' (READONLY)' * link.is_readonly}: {reply}" if link else ""
             print_progress(f"{time.strftime('%X')}   key:{request.number}: {error}{source}")

@@ -44,10 +44,14 @@ def run_application(
         socket_timeout=2,
         socket_connect_timeout=2,
     )
-    recording, lost, numbers = Recording(), set[int](), count(first_number)
+    recording = Recording()
+    lost = set[int]()
+    numbers = count(first_number)
     with client:
         while not stop.wait(_APPLICATION_PAUSE_S):
-            number, sent_s, error = next(numbers), clock(), ""
+            number = next(numbers)
+            sent_s = clock()
+            error = ""
             try:
                 client.execute_command(*write_command(number, 1))
                 recording.add_write(number, AcknowledgedWrite(1, sent_s, clock()))
@@ -70,7 +74,8 @@ def _kilobytes_field(pid: int, file: str, name: str) -> int:
 
 def _usage_by_server(pids: set[int]) -> tuple[Counter[int], Counter[int]]:
     """Return the CPU ticks and the kilobytes of each server, including its forked children."""
-    ticks, kilobytes = Counter[int](), Counter[int]()
+    ticks = Counter[int]()
+    kilobytes = Counter[int]()
     for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
         with suppress(OSError):
             fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
@@ -87,12 +92,14 @@ def _usage_by_server(pids: set[int]) -> tuple[Counter[int], Counter[int]]:
 
 def _main_thread_times_ns(pids: set[int]) -> tuple[Counter[int], Counter[int]]:
     """Return how long the main thread of each server has run, and has waited for a free core."""
-    running, waiting = Counter[int](), Counter[int]()
+    running = Counter[int]()
+    waiting = Counter[int]()
     for pid in pids:
         # The server may just have exited.
         with suppress(OSError):
             fields = Path(f"/proc/{pid}/schedstat").read_bytes().split()
-            running[pid], waiting[pid] = int(fields[0]), int(fields[1])
+            running[pid] = int(fields[0])
+            waiting[pid] = int(fields[1])
     return running, waiting
 
 
@@ -106,10 +113,12 @@ def monitor_resources(
         return *_usage_by_server(pids), *_main_thread_times_ns(pids)
 
     counted_ticks, _, counted_running_ns, counted_waiting_ns = measure()
-    usage, measured_s = {}, clock()
+    usage = {}
+    measured_s = clock()
     while not stop.wait(1 - clock() % 1):
         ticks, kilobytes, running_ns, waiting_ns = measure()
-        previous_s, measured_s = measured_s, clock()
+        previous_s = measured_s
+        measured_s = clock()
         usage[int(previous_s)] = {
             "cpu_s": (ticks - counted_ticks).total() / os.sysconf("SC_CLK_TCK"),
             "running_s": (running_ns - counted_running_ns).total() / 1e9,

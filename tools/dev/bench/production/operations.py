@@ -41,7 +41,8 @@ class Operator:
     """Changes a cluster with the best method that its server offers."""
 
     def __init__(self, server: str, cluster: RoutedCluster) -> None:
-        self._server, self._cluster = server, cluster
+        self._server = server
+        self._cluster = cluster
         self._shards = [cluster.nodes[index::SHARD_COUNT] for index in range(SHARD_COUNT)]
         self._moved_slots: list[SlotSet] = []
         #: Returns the time for `failed_primaries`.
@@ -139,7 +140,8 @@ class Operator:
         self._wait("all nodes report ok", lambda: [node for node in nodes if not node.is_ok()])
 
     def _move(self, source: Node, target: Node, slots: SlotSet) -> None:
-        started_s, target_id = time.monotonic(), target.node_id
+        started_s = time.monotonic()
+        target_id = target.node_id
         if self._server == REDIS:
             (bounds,) = slots.ranges()
             self._retry(lambda: target.call("CLUSTER", "MIGRATION", "IMPORT", *bounds))
@@ -154,7 +156,8 @@ class Operator:
         self.log(f"  moved {len(slots)} slots to {target} in {time.monotonic() - started_s:.1f} s")
 
     def add_shard(self) -> None:
-        sources, shard = self.primaries(), self._cluster.start_nodes(1 + REPLICA_COUNT)
+        sources = self.primaries()
+        shard = self._cluster.start_nodes(1 + REPLICA_COUNT)
         self._cluster.assign_epochs(shard)
         self._join()
         for node in shard[1:]:
@@ -213,8 +216,10 @@ class Operator:
     # --- failures ---------------------------------------------------------------------------------
 
     def _fail_primary(self, shard: list[Node], fault: Callable[[Node], object]) -> Node:
-        node, start_s = self._primary_of(shard), self.clock()
-        slots, nodes = node.myself().slots, self._cluster.nodes
+        node = self._primary_of(shard)
+        start_s = self.clock()
+        slots = node.myself().slots
+        nodes = self._cluster.nodes
         self._wait_for_shard(shard)
         time.sleep(_FAILURE_WINDOW_S)
         failed_s = self.clock()

@@ -79,7 +79,8 @@ def _fill(operator: Operator, key_count: int) -> None:
 
 def _run_events(operator: Operator, quiet_s: int) -> dict[str, range]:
     """Run the events, and return the seconds that each one took up."""
-    periods, start_s = {}, 3 * quiet_s
+    periods = {}
+    start_s = 3 * quiet_s
     for event in EVENTS:
         time.sleep(max(0, start_s - operator.clock()))
         operator.log(f"{event.label} (at {start_s} s)")
@@ -87,7 +88,8 @@ def _run_events(operator: Operator, quiet_s: int) -> dict[str, range]:
         operator.settle()
         # Clients need a moment to notice that the cluster has recovered.
         end_s = ceil(operator.clock() + 0.5)
-        periods[event.name], start_s = range(start_s, end_s), end_s + quiet_s
+        periods[event.name] = range(start_s, end_s)
+        start_s = end_s + quiet_s
     time.sleep(max(0, start_s + 0.5 - operator.clock()))
     return periods
 
@@ -109,7 +111,8 @@ def _count_lost_writes(operator: Operator, client: Recording, missed: set[int]) 
 
 def _key_count_difference(operator: Operator, key_count: int, application: Recording) -> int:
     """Return how far the number of keys is from the expected one, without reading all keys."""
-    primaries, attempts = operator.primaries(), sum(map(len, application.latencies_s.values()))
+    primaries = operator.primaries()
+    attempts = sum(map(len, application.latencies_s.values()))
     added = run_for_keys(
         primaries, range(key_count, key_count + attempts), lambda number: ("EXISTS", key_of(number))
     )
@@ -163,7 +166,8 @@ def summarize(
 
 def run_server(server: str, command: Sequence[str], scale: Scale, directory: Path) -> list[Sample]:
     """Return a sample with the totals, and one for each second. The logs stay in `directory`."""
-    traffic, stop = scale.traffic, threading.Event()
+    traffic = scale.traffic
+    stop = threading.Event()
     with ExitStack() as stack:
         stack.callback(delete_data, directory)
         options = {**_OPTIONS, "cluster-node-timeout": str(scale.node_timeout_ms)}
@@ -173,13 +177,15 @@ def run_server(server: str, command: Sequence[str], scale: Scale, directory: Pat
         _fill(operator, traffic.key_count)
         operator.log(f"sending {traffic.requests_per_s:,} requests per second")
         generator = GeneratorProcess(traffic, directory, cluster.nodes[0].host)
-        clock = operator.clock = generator.elapsed_s
+        clock = generator.elapsed_s
+        operator.clock = clock
         stack.callback(stop.set)
         monitor = _in_thread(lambda: monitor_resources(cluster, clock, stop))
         redis_py = _in_thread(lambda: run_application(cluster, traffic.key_count, clock, stop))
         periods = _run_events(operator, scale.quiet_s)
         stop.set()
-        seconds, load = range(int(clock())), generator.finish()
+        seconds = range(int(clock()))
+        load = generator.finish()
         application, missed = redis_py.result(_OBSERVER_TIMEOUT_S)
         usage = monitor.result(_OBSERVER_TIMEOUT_S)
         operator.log("reading all acknowledged writes back")

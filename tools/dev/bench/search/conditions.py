@@ -12,13 +12,15 @@ CONDITION: Final = "One condition"
 _row: Final = partial(Row, CONDITION)
 #: The settings of `fast-path.md` that apply to a standalone server and still allow replies.
 _SETTINGS: Final = (
-    *("CONFIG SET slowlog-log-slower-than 500", "CONFIG SET slowlog-log-slower-than 0"),
-    *("CONFIG SET latency-monitor-threshold 1", "CONFIG SET notify-keyspace-events KEAm"),
-    *(
-        "CONFIG SET commandlog-request-larger-than 999",
-        "CONFIG SET commandlog-reply-larger-than 999",
-    ),
-    *("HOTKEYS START METRICS 1 CPU", "CLIENT PAUSE 60000 WRITE", "CLIENT NO-TOUCH ON"),
+    "CONFIG SET slowlog-log-slower-than 500",
+    "CONFIG SET slowlog-log-slower-than 0",
+    "CONFIG SET latency-monitor-threshold 1",
+    "CONFIG SET notify-keyspace-events KEAm",
+    "CONFIG SET commandlog-request-larger-than 999",
+    "CONFIG SET commandlog-reply-larger-than 999",
+    "HOTKEYS START METRICS 1 CPU",
+    "CLIENT PAUSE 60000 WRITE",
+    "CLIENT NO-TOUCH ON",
 )
 #: For each kind of other client: its request, and the request that concerns it.
 _OTHER_CLIENTS: Final = {
@@ -69,7 +71,8 @@ def condition_rows() -> Iterator[Row]:
         yield _row(f"SET of {size:,} bytes", write, repetitions=20)
         yield _row(f"GET of {size:,} bytes", "GET key", write, repetitions=20)
     for size in (100, 1_000, 10_000):
-        keys, write = repeated("key:#", size), f"MSET {repeated(f'key:# {VALUE}', size)}"
+        keys = repeated("key:#", size)
+        write = f"MSET {repeated(f'key:# {VALUE}', size)}"
         yield _row(f"MSET of {size:,}", write, repetitions=10)
         yield _row(f"MGET of {size:,}", f"MGET {keys}", write, repetitions=10)
         yield _row(f"SADD of {size:,}", f"SADD s{NUMBER} {keys}", "PING", f"DEL s{NUMBER}", 10)

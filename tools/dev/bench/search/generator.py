@@ -15,8 +15,11 @@ from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType, parse
 from clustrio.node.dispatch.registry import CommandSpec, Flag, declared_commands, walk_specs
 
 #: These stand for the number of a request, and for the server's own DUMP of the template.
-NUMBER, PAYLOAD = "NNNN", "PAYLOAD"
-SMALL, PIPELINED, LARGE = "Small data", "Small data, pipelined", "Large data"
+NUMBER = "NNNN"
+PAYLOAD = "PAYLOAD"
+SMALL = "Small data"
+PIPELINED = "Small data, pipelined"
+LARGE = "Large data"
 VALUE: Final = "v" * 64
 
 
@@ -136,7 +139,8 @@ def _request(
     key_numbers = count()
 
     def value_of(argument: Argument) -> str:
-        name, kind = argument.name, argument.type.value
+        name = argument.name
+        kind = argument.type.value
         if name.startswith("num"):
             return str(times)
         for each in (*(f"{scope} {name}" for scope in (spec.full_name, spec.group, kind)), name):
@@ -184,10 +188,8 @@ def command_rows() -> Iterator[Row]:
     """Yield three rows for each data command, and one with large data for each of its options."""
     templates = {is_large: _template_by_group(is_large) for is_large in (False, True)}
     for spec in data_commands():
-        name, arguments = (
-            spec.full_name.upper().replace("|", " "),
-            parse_arguments(spec.args_syntax),
-        )
+        name = spec.full_name.upper().replace("|", " ")
+        arguments = parse_arguments(spec.args_syntax)
         options = {f"{name} {_option_name(each)}": each for each in _options(arguments)}
         forms = [(SMALL, name, None), (PIPELINED, name, None), (LARGE, name, None)]
         for kind, label, option in (*forms, *((LARGE, *each) for each in options.items())):

@@ -105,7 +105,8 @@ def _rounds(server: ServerProcess, row: Row, tls_port: int | None) -> Iterator[f
         node = stack.enter_context(closing(LocalConnection(tls_port or server.port, 120.0)))
         if tls_port:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
             context.set_ecdh_curve(KEY_EXCHANGE_GROUP)
             node.socket = context.wrap_socket(node.socket)
         flush(node)
@@ -113,7 +114,8 @@ def _rounds(server: ServerProcess, row: Row, tls_port: int | None) -> Iterator[f
         if row.cluster_state:
             wait_for_info(node, "CLUSTER INFO", f"cluster_state:{row.cluster_state}")
         after_batch = _connect_other_clients(server, node, row, stack)
-        requests, depth = _encode(node, row.requests, row.repetitions), row.pipeline_depth
+        requests = _encode(node, row.requests, row.repetitions)
+        depth = row.pipeline_depth
         batches = [b"".join(requests[at : at + depth]) for at in range(0, len(requests), depth)]
         reply_count = depth * len(row.requests.split("|"))
         for _ in range(_ROUNDS):
@@ -192,7 +194,8 @@ def _cases(setup: Setup) -> Iterator[Case]:
     server_cpu = min(children.pinnable_processors(), default=None)
     for settings, rows in combined_rows():
         with ExitStack() as stack, pinned_servers({}, ()):
-            servers, tls_ports = {}, {}
+            servers = {}
+            tls_ports = {}
             for name, command in commands.items():
                 servers[name], tls_ports[name] = _start_combined(stack, command, settings)
                 pin_to_cpu(servers[name], server_cpu)

@@ -69,7 +69,8 @@ def start_node(
     stack: ExitStack, command: Sequence[str], options: list[str], certificates: Path | None
 ) -> tuple[ServerProcess, int, int]:
     """Start a server, and return it with its TLS port (0 without certificates) and bus port."""
-    bus, tls = reserve_port(), reserve_port()
+    bus = reserve_port()
+    tls = reserve_port()
     stack.callback(bus.release)
     stack.callback(tls.release)
     options = [*options, "--cluster-port", str(bus.port), "--repl-diskless-sync-delay", "0"]
@@ -96,7 +97,8 @@ class Deployment:
     def __init__(
         self, stack: ExitStack, command: Sequence[str], peer: Peer, directory: Path, cpu: int | None
     ) -> None:
-        self._peer, self._cpu = peer, cpu
+        self._peer = peer
+        self._cpu = cpu
         self._tls_context = ssl.create_default_context(cafile=directory / "ca.pem")
         self._tls_context.set_ecdh_curve(KEY_EXCHANGE_GROUP)
         options = ["--cluster-enabled", "yes", "--auto-aof-rewrite-percentage", "0"]
@@ -222,9 +224,11 @@ class Deployment:
 @lru_cache(maxsize=1)
 def _turns(scenario: Scenario, depth: int, count: int) -> list[list[tuple[bytes, bytes]]]:
     """Return the requests and the expected replies of each client, in each of `count` turns."""
-    rng, turns = Random(0), []
+    rng = Random(0)
+    turns = []
     for turn in range(count):
-        pipelines, wakers = [], []
+        pipelines = []
+        wakers = []
         for client in range(_CLIENT_COUNT):
             # Clients use different keys in a turn, so that their order doesn't affect the replies.
             numbers = rng.choices(

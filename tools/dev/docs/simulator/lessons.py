@@ -202,7 +202,8 @@ _CACHE_CAPACITY: Final = 1_000
 
 def _popular_key_hit_rate(policy: EvictionPolicy) -> float:
     """Return the hit rate of popular keys, in percent, while a report scans other keys."""
-    clock, rng = Clock(now_ms=1_000_000), random.Random("eviction")
+    clock = Clock(now_ms=1_000_000)
+    rng = random.Random("eviction")
     keyspace = Keyspace(1, False, clock, rng)
     keyspace.set_access_tracking(policy.access_metric, lfu_factor=10, lfu_decay_minutes=1)
     cache = keyspace.database(0)

@@ -144,7 +144,8 @@ class Playground:
 
     def take_events(self) -> list[Event]:
         """Remove and return the events that occurred since the last call."""
-        events, self._events = self._events, []
+        events = self._events
+        self._events = []
         return events
 
     def requeue_events(self, events: list[Event]) -> None:
@@ -189,7 +190,8 @@ class Playground:
         answers = [self._simulate_request(slot) for slot in middles[:_PROBED_SLOT_COUNT]]
         bad = [answer for answer in answers if answer not in ("OK", "MOVED")]
         result = (bad + [answer for answer in answers if answer == "MOVED"] + ["OK"])[0]
-        heartbeats, self.world.heartbeats = self.world.heartbeats, []
+        heartbeats = self.world.heartbeats
+        self.world.heartbeats = []
         load = {
             "ok": len(answers) - len(bad),
             "refused": len(bad),
@@ -251,7 +253,8 @@ class Playground:
         return ""
 
     def _heal(self, number: int, fault: str) -> str:
-        process, world = self.world.processes[number - 1], self.world
+        process = self.world.processes[number - 1]
+        world = self.world
         self._add_events(self.event_log.record_fault_removed(self.now, number))
         del self._fault_by_node[number]
         match fault:
@@ -316,7 +319,8 @@ class Playground:
     def _move_next_batch(self, job: tuple[int, int, int], slots: tuple[int, ...]) -> None:
         """Move a batch of slots, like an atomic migration, and schedule the next one."""
         source, target = (self.world.processes[number - 1] for number in job[:2])
-        part, rest = SlotSet.of(slots[-job[2] :]).mask, slots[: -job[2]]
+        part = SlotSet.of(slots[-job[2] :]).mask
+        rest = slots[: -job[2]]
         is_offered = source.is_responsive and not part & ~source.myself.slot_mask
         if is_offered and self._run_cluster_command(target, commands.ClaimSlots(part)):
             self._run_cluster_command(source, commands.GiveSlots(part, target.node_id))

@@ -82,7 +82,10 @@ def run(options: Namespace) -> int:
             str(options.runs),
             "--jobs",
             str(options.jobs),
-            *("--forks", str(options.forks or 0), "--fork-at", *(options.fork_at or FORK_EVENTS)),
+            "--forks",
+            str(options.forks or 0),
+            "--fork-at",
+            *(options.fork_at or FORK_EVENTS),
         ]
         command = [sys.executable, "-m", "clustrio", *args, *["--trace"] * options.trace]
         return subprocess.call(command, env={**os.environ, "PYTHONHASHSEED": "0"})
@@ -158,7 +161,8 @@ def _cli_args_for_job(job: SimulationJob) -> list[str]:
 def run_job(job: SimulationJob, *, keeps_log: bool = False) -> RunOutcome:
     """Run one seed in a child process. It also fails if one of its forks does."""
     overrides: dict[str, Any] = dict(job.option_overrides)
-    bug, topics = overrides["bug"], overrides.get("fork-at") or tuple(FORK_EVENTS)
+    bug = overrides["bug"]
+    topics = overrides.get("fork-at") or tuple(FORK_EVENTS)
     forks = ForkOptions(overrides.get("forks") or 0, topics, overrides.get("fork"))
 
     def simulate() -> RunOutcome:
@@ -176,7 +180,8 @@ def run_job(job: SimulationJob, *, keeps_log: bool = False) -> RunOutcome:
         if fork.verdict is not Verdict.OK:
             lines += [f"A fork of {fork.summary_line}", f"{replay} --fork {name} --trace"]
             if outcome.verdict is Verdict.OK:
-                outcome.verdict, outcome.failed_checker = fork.verdict, fork.failed_checker
+                outcome.verdict = fork.verdict
+                outcome.failed_checker = fork.failed_checker
                 outcome.failure_message = f"in the fork {name}"
     outcome.details = "\n".join(lines).strip("\n")
     return outcome

@@ -49,7 +49,8 @@ class Task(Generic[T]):
     result: T
 
     def __init__(self, process: Process, operation: SimCoroutine[T]) -> None:
-        self._world, self._coroutine = process.world, operation
+        self._world = process.world
+        self._coroutine = operation
         self.is_done = False
         #: Increases with each step, which invalidates the wakeups that are still scheduled.
         self._wakeup_generation = 0
@@ -65,7 +66,8 @@ class Task(Generic[T]):
         try:
             wait = next(self._coroutine)
         except StopIteration as end:
-            self.is_done, self.result = True, end.value
+            self.is_done = True
+            self.result = end.value
             return
         if isinstance(wait, SocketWait):
             self._current_socket_wait = wait
@@ -95,7 +97,9 @@ class Client:
     def __init__(
         self, process: Process, addresses: Callable[[], Sequence[str]], timeout_s: float = 2.0
     ) -> None:
-        self._process, self._addresses, self.timeout_s = process, addresses, timeout_s
+        self._process = process
+        self._addresses = addresses
+        self.timeout_s = timeout_s
         self._connections: dict[str, Socket] = {}
         #: The address that last served each slot.
         self.slot_owners: dict[int, str] = {}
@@ -144,7 +148,8 @@ class Client:
         self, ip: str, commands: Sequence[Sequence[Argument]], replies: list[Any]
     ) -> SimCoroutine[None]:
         """Send commands together on a new connection, and append each reply as it arrives."""
-        connection, reader = Socket(self._process), hiredis.Reader(notEnoughData=_INCOMPLETE_REPLY)
+        connection = Socket(self._process)
+        reader = hiredis.Reader(notEnoughData=_INCOMPLETE_REPLY)
         connection.start_connecting((ip, PORT))
         yield SocketWait(connection, WRITABLE, self.timeout_s)
         try:
@@ -192,7 +197,8 @@ class Client:
         self, key: str, send: Callable[[str], SimCoroutine[Any]]
     ) -> SimCoroutine[Any]:
         """Call `send` with the address of a key's owner, and again after each MOVED or ASK."""
-        slot, is_asking = key_slot(key.encode()), False
+        slot = key_slot(key.encode())
+        is_asking = False
         ip = self.slot_owners.get(slot) or self._process.world.rng.choice(self._addresses())
         for _ in range(_MAX_REDIRECTS):
             reply = (yield from self.call_node(ip, "ASKING")) if is_asking else None
@@ -205,7 +211,8 @@ class Client:
             code, *details = str(reply).split()
             if code not in ("MOVED", "ASK"):
                 break
-            ip, is_asking = details[1].partition(":")[0], code == "ASK"
+            ip = details[1].partition(":")[0]
+            is_asking = code == "ASK"
         self.slot_owners.pop(slot, None)
         return reply
 

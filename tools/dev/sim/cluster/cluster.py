@@ -75,10 +75,13 @@ class Node(Host):
                 observer(self, event)
 
     def _start_process(self) -> None:
-        self.is_powered_on, self.is_suspended, self._server = True, False, None
+        self.is_powered_on = True
+        self.is_suspended = False
+        self._server = None
         self._clock_stopped_at: float | None = None
         #: Whether the latest process has loaded its files, and when it was started.
-        self.is_loaded, self.started_at = False, self.world.now
+        self.started_at = self.world.now
+        self.is_loaded = False
         self._first_log_index = len(self.world.log)
         self.process = TrioProcess(self, self._main)
 
@@ -113,7 +116,8 @@ class Node(Host):
     def power_off(self) -> None:
         """Cut the power. Peers get no answer, and unsynced writes may be lost."""
         self.log_action("power failure")
-        self.is_powered_on, self.boot_count = False, self.boot_count + 1
+        self.is_powered_on = False
+        self.boot_count = self.boot_count + 1
         self.monotonic_offset_s = 10 - self.world.now
         self.process.kill()
         self.disk.lose_power()
@@ -140,7 +144,8 @@ class Node(Host):
     def suspend_machine(self, *, stops_clock: bool = False) -> None:
         """Pause the virtual machine until `resume`. Unlike with SIGSTOP, its kernel stops too."""
         self.log_action("its machine is suspended" + ", and its clock stops" * stops_clock)
-        self.process.is_paused = self.is_suspended = True
+        self.process.is_paused = True
+        self.is_suspended = True
         if stops_clock:
             self._clock_stopped_at = self.process.now()
 
@@ -155,7 +160,8 @@ class Node(Host):
             self.cluster.record_disturbance(self, other)
         if self._clock_stopped_at is not None:
             self.process.set_clocks_back(max(0, self.world.now - self._clock_stopped_at))
-        self.is_suspended, self._clock_stopped_at = False, None
+        self.is_suspended = False
+        self._clock_stopped_at = None
         self.cluster.record_disturbance(self)
         if was_busy and self.process.is_paused and self._server and self._server.plane.is_running:
             self.process.is_paused = False
@@ -167,7 +173,8 @@ class Node(Host):
         if self.is_up:
             self.kill()
         self.log_action("gets its old disk back" if disk else "gets an empty disk")
-        old, self.disk = self.disk, disk or Disk(self.rng)
+        old = self.disk
+        self.disk = disk or Disk(self.rng)
         self.start()
         return old
 
@@ -215,7 +222,8 @@ class Node(Host):
         try:
             yield self.server_state_machine
         finally:
-            self.process.local_time_s, CurrentProcess.process = time, running
+            self.process.local_time_s = time
+            CurrentProcess.process = running
 
     @property
     def cluster_part(self) -> ClusterPart:
@@ -441,7 +449,8 @@ class Cluster(FaultyNetwork):
         """Remove all delays and bandwidth limits."""
         self._record_end_of_faults([*self.extra_latencies_s, *self.throttled_bytes_per_s])
         self.extra_latencies_s.clear()
-        throttled, self.throttled_bytes_per_s = self.throttled_bytes_per_s, {}
+        throttled = self.throttled_bytes_per_s
+        self.throttled_bytes_per_s = {}
         for node in self.nodes if throttled else ():
             for file in list(node.process.files.values()):
                 if isinstance(file, Socket):
@@ -511,7 +520,8 @@ class Cluster(FaultyNetwork):
 
         def is_logged() -> bool:
             nonlocal seen
-            start, seen = seen, len(self.log)
+            start = seen
+            seen = len(self.log)
             return seen > start and any(text in line for line in self.log[start:])
 
         return self.run(seconds, is_logged)

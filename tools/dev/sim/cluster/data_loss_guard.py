@@ -13,7 +13,8 @@ class DataLossGuard:
     """Admits one fault that destroys data at a time."""
 
     def __init__(self, cluster: Cluster, ledger: WriteLedger) -> None:
-        self._cluster, self._ledger = cluster, ledger
+        self._cluster = cluster
+        self._ledger = ledger
         self._is_recovering = False
 
     def try_permit_data_loss(self, node: Node) -> bool:

@@ -38,8 +38,10 @@ class ElectionEpisodes:
         load: ClientLoad,
         faults: FaultInjector,
     ) -> None:
-        self._cluster, self._settings = cluster, settings
-        self._client_load, self._faults = load, faults
+        self._cluster = cluster
+        self._settings = settings
+        self._client_load = load
+        self._faults = faults
         self._timeout_s = settings.node_timeout_s
         self._rng = Random(f"elections {cluster.seed}")
         self._played: list[_Episode] = []
@@ -66,9 +68,13 @@ class ElectionEpisodes:
 
     def play_slow_pipeline(self, tag: str, primary: Node) -> None:
         """Send slow transactions together. None may start after the primary's lease has ended."""
-        cluster, rng, lease_s = self._cluster, self._rng, self._settings.lease_s
-        total_s, count = lease_s + rng.uniform(0.5, 3), rng.choice([5, 20, 60])
-        each_s, key = total_s / count, f"{tag}{UNTRACKED_KEY_MARKER}slow"
+        cluster = self._cluster
+        rng = self._rng
+        lease_s = self._settings.lease_s
+        total_s = lease_s + rng.uniform(0.5, 3)
+        count = rng.choice([5, 20, 60])
+        each_s = total_s / count
+        key = f"{tag}{UNTRACKED_KEY_MARKER}slow"
         commands = [("MULTI",), ("INCR", key), ("DEBUG", "SLEEP", str(each_s)), ("EXEC",)] * count
         if is_cut_off := rng.random() < 0.6:
             cluster.isolate(primary)
@@ -114,7 +120,8 @@ class ElectionEpisodes:
 
     def _busy_primary(self, tag: str, primary: Node) -> None:
         """A process that stalls for less than the node timeout must keep its role."""
-        cluster, started_s = self._cluster, self._cluster.now
+        cluster = self._cluster
+        started_s = self._cluster.now
         primary.pause()
         cluster.run(0.7 * self._timeout_s)
         successor = self._successor(tag, primary)
@@ -126,7 +133,9 @@ class ElectionEpisodes:
 
     def _healing_partition(self, tag: str, primary: Node) -> None:
         """A primary returns at one step of its replacement, maybe not to its replicas."""
-        cluster, rng, replicas = self._cluster, self._rng, primary.replicas
+        cluster = self._cluster
+        rng = self._rng
+        replicas = primary.replicas
         self._client_load.send_burst(tag, 6)
         cluster.run(cluster.latency_s * rng.uniform(0, 12))
         if rng.random() < 0.3:
@@ -144,7 +153,8 @@ class ElectionEpisodes:
 
     def _lost_claim(self, tag: str, primary: Node) -> None:
         """A replica wins, but disappears before its claim arrives, and the primary returns."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         cluster.isolate(primary)
         winner = self._run_until_event(events.ElectionWon)
         cluster.heal()
@@ -172,7 +182,8 @@ class ElectionEpisodes:
 
     def _stall_under_load(self, tag: str, primary: Node) -> None:
         """A busy primary stalls until it is replaced, with requests waiting in its sockets."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         # Only the connections that it has already accepted are served before its timers.
         for _ in range(3):
             self._client_load.send_to_node(primary, tag)
@@ -201,9 +212,12 @@ class ElectionEpisodes:
 
     def _minority(self, tag: str, primary: Node) -> None:
         """A primary that is cut off, if possible with one replica, must stop in time."""
-        cluster, rng, state = self._cluster, self._rng, primary.gossip_state
+        cluster = self._cluster
+        rng = self._rng
+        state = primary.gossip_state
         side = [primary, *primary.replicas[1:2]]
-        cut_s, lease_s = cluster.now, self._settings.lease_s
+        cut_s = cluster.now
+        lease_s = self._settings.lease_s
         cluster.isolate(*side)
         cluster.run(max(0, lease_s - 0.8))
         self._keep_writing(tag, primary, 1.1)
@@ -231,7 +245,8 @@ class ElectionEpisodes:
 
     def _shapes_in_turn(self, tag: str, primary: Node) -> None:
         """Two nodes declare shapes in turn, and the latest one must win each time."""
-        cluster, first = self._cluster, self._rng.choice(primary.replicas)
+        cluster = self._cluster
+        first = self._rng.choice(primary.replicas)
         # The last declaration may have been lost or overtaken. If the current shape were declared
         # again, nothing would wait for that command, and it would race with the next one.
         self._faults.shape = primary.shape
@@ -273,7 +288,8 @@ class ElectionEpisodes:
 
     def _unequal_candidates(self, tag: str, primary: Node) -> None:
         """A primary hangs while only some of its replicas have its last writes."""
-        behind, seconds = self._rng.choice(primary.replicas), 2 * self._timeout_s + 1
+        behind = self._rng.choice(primary.replicas)
+        seconds = 2 * self._timeout_s + 1
         self._faults.hold_packets(primary, [behind], seconds, is_bus=False)
         self._keep_writing(tag, primary, 0.25)
         primary.pause()

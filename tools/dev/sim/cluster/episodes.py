@@ -92,12 +92,14 @@ class FaultEpisodeRunner:
     def abandon(self) -> None:
         """Undo the arrangements of the current episode, to which a fork never returns."""
         self._checks.ledger.expect_faults()
-        self._client_load.is_paused = self.migration_operator.should_leave_slot_open = False
+        self._client_load.is_paused = False
+        self.migration_operator.should_leave_slot_open = False
         self.faults.end_faults_of_episode()
 
     def run_random_episode(self, *, prefers_healthy_start: bool = False) -> bool:
         """Play one random episode. Return False if it doesn't apply to this cluster."""
-        rng, names = self._rng, self.faults.filter_enabled_faults(_EPISODE_REGISTRY)
+        rng = self._rng
+        names = self.faults.filter_enabled_faults(_EPISODE_REGISTRY)
         if prefers_healthy_start:
             names = [name for name in names if _EPISODE_REGISTRY[name][2]]
         weights = [_EPISODE_REGISTRY[name][1] for name in names]
@@ -125,7 +127,8 @@ class FaultEpisodeRunner:
         ):
             self.faults.reshape(primary)
         self._cluster.log_line("app", f"== episode: {name or 'random faults'} in {tag}")
-        started_s, self._current_episode = self._cluster.now, name
+        started_s = self._cluster.now
+        self._current_episode = name
         method(self, tag, primary)
         if self._cluster.now > started_s and rng.random() < _LASTING_FAULTS_SHARE:
             self.require_service_despite_faults()
@@ -154,7 +157,8 @@ class FaultEpisodeRunner:
 
     def is_healthy_and_idle(self) -> bool:
         """Return whether no fault or migration is under way, and all nodes are healthy."""
-        cluster, nodes = self._cluster, self._cluster.nodes
+        cluster = self._cluster
+        nodes = self._cluster.nodes
         if not self.faults.have_all_ended or self.migration_operator.is_migrating:
             return False
         if not all(node.is_loaded and _is_healthy(node) for node in nodes):
@@ -220,7 +224,8 @@ class FaultEpisodeRunner:
 
     def _make_replicas_lag(self, tag: str, primary: Node, seconds: float) -> None:
         """Make the logs of a shard differ, because otherwise a failover tests little."""
-        rng, replicas = self._rng, primary.replicas
+        rng = self._rng
+        replicas = primary.replicas
         if replicas and rng.random() < 0.6 and self.faults.filter_enabled_faults(_EPISODE_REGISTRY):
             lagging = rng.sample(replicas, rng.randint(1, len(replicas)))
             self.faults.hold_packets(primary, lagging, seconds, is_bus=False)
@@ -276,7 +281,9 @@ class FaultEpisodeRunner:
     @_register_episode(5)
     def isolate_primary(self, tag: str, primary: Node) -> None:
         """a primary is cut off until it is replaced, and then maybe its successor"""
-        rng, cluster, timeout_s = self._rng, self._cluster, self._node_timeout_s
+        rng = self._rng
+        cluster = self._cluster
+        timeout_s = self._node_timeout_s
         if not primary.replicas or not primary.has_opened_ports or primary.process.is_paused:
             return
         self._make_replicas_lag(tag, primary, timeout_s * rng.uniform(0.1, 2))
@@ -304,7 +311,8 @@ class FaultEpisodeRunner:
             self.isolate_primary(tag, successor)
 
     def _isolate_primary(self, primary: Node) -> None:
-        cluster, others = self._cluster, self.faults.other_nodes(primary)
+        cluster = self._cluster
+        others = self.faults.other_nodes(primary)
         methods = ["pause", "drop", "reject", "refuse", "hold"]
         # Only a durable primary steps down if its bus works, but its replicas can't connect.
         method = self._rng.choice(
@@ -327,7 +335,9 @@ class FaultEpisodeRunner:
     @_register_episode(3)
     def interrupted_migration(self, tag: str, primary: Node) -> None:
         """a fault at one step of a migration, and then maybe a failover of either shard"""
-        cluster, rng, operator = self._cluster, self._rng, self.migration_operator
+        cluster = self._cluster
+        rng = self._rng
+        operator = self.migration_operator
         by_keys = self._settings.kind is ClusterKind.CLASSIC and rng.random() < 0.4
         self.triggers.arm(1, [*OperatorStep] if by_keys else RISKY_MIGRATION_EVENT_NAMES)
         if operator.can_migrate and not operator.is_migrating:
@@ -347,7 +357,9 @@ class FaultEpisodeRunner:
     @_register_episode(3, needs_healthy_cluster=True)
     def chained_migration(self, tag: str, primary: Node) -> None:
         """one slot moves three times in a row, maybe while a replica is stalled or cut off"""
-        cluster, rng, operator = self._cluster, self._rng, self.migration_operator
+        cluster = self._cluster
+        rng = self._rng
+        operator = self.migration_operator
         replicas = [node for node in cluster.nodes if node.primary]
         if not operator.can_migrate:
             self.interrupted_migration(tag, primary)
@@ -368,7 +380,8 @@ class FaultEpisodeRunner:
     @_register_episode(3, needs_healthy_cluster=True)
     def split_handover(self, tag: str, primary: Node) -> None:
         """the source and the target of a migration are cut off from a majority together"""
-        cluster, replicas = self._cluster, primary.replicas
+        cluster = self._cluster
+        replicas = primary.replicas
         if not self.migration_operator.can_migrate or len(primary.gossip_state.voters) < 5:
             return
         self.triggers.arm(1, RISKY_MIGRATION_EVENT_NAMES[:-1], ["isolate-two"])
@@ -381,7 +394,9 @@ class FaultEpisodeRunner:
     @_register_episode(1.5, needs_healthy_cluster=True)
     def idle_partition(self, tag: str, primary: Node) -> None:
         """a replica with all the data is cut off from only its primary, while no client writes"""
-        cluster, rng, replicas = self._cluster, self._rng, primary.replicas
+        cluster = self._cluster
+        rng = self._rng
+        replicas = primary.replicas
         if not replicas:
             return
         self._client_load.pause()
@@ -400,7 +415,9 @@ class FaultEpisodeRunner:
     @_register_episode(1.5, needs_healthy_cluster=True)
     def lagging_replica(self, tag: str, primary: Node) -> None:
         """one replica falls behind, and then the primary fails or restarts"""
-        rng, cluster, replicas = self._rng, self._cluster, primary.replicas
+        rng = self._rng
+        cluster = self._cluster
+        replicas = primary.replicas
         if replicas:
             self.faults.hold_packets(
                 primary, [rng.choice(replicas)], 3 * self._node_timeout_s, is_bus=False
@@ -413,7 +430,9 @@ class FaultEpisodeRunner:
     @_register_episode(1.5, needs_healthy_cluster=True)
     def stale_restart(self, tag: str, primary: Node) -> None:
         """a replica misses writes while it is down, and then its shard restarts, minus a disk"""
-        rng, cluster, shard = self._rng, self._cluster, [primary, *primary.replicas]
+        rng = self._rng
+        cluster = self._cluster
+        shard = [primary, *primary.replicas]
         if self._settings.kind is ClusterKind.DURABLE or len(shard) < 2:
             return
         self.faults.nodes_awaiting_restart += shard
@@ -439,7 +458,8 @@ class FaultEpisodeRunner:
     @_register_episode(0.3, needs_healthy_cluster=True)
     def empty_disks(self, tag: str, primary: Node) -> None:
         """all nodes of a shard restart with empty disks, and later with their old ones"""
-        cluster, shard = self._cluster, [primary, *primary.replicas]
+        cluster = self._cluster
+        shard = [primary, *primary.replicas]
         has_other_shard = any(node.primary for node in self.faults.other_nodes(*shard))
         if (
             self._settings.kind is not ClusterKind.CLASSIC
@@ -496,7 +516,8 @@ class FaultEpisodeRunner:
 
     def play_elections(self) -> None:
         """Play up to four election episodes, each on the shard with the most replicas."""
-        cluster, ends_s = self._cluster, self._cluster.now + 10
+        cluster = self._cluster
+        ends_s = self._cluster.now + 10
         for _ in range(4):
             if cluster.now > ends_s or not self._wait_for_recovery():
                 return
@@ -510,7 +531,8 @@ class FaultEpisodeRunner:
     @_register_episode(2, needs_healthy_cluster=True)
     def lasting_fault(self, tag: str, primary: Node) -> None:
         """one node is unreachable or dead until writes have resumed, which they must"""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         if not self._can_elect_successor(primary):
             return
         # After a partition, TCP may back off for longer than the bus takes to recover. A replica
@@ -520,7 +542,8 @@ class FaultEpisodeRunner:
         ):
             raise NotConverged("progress", f"a replica of {primary} receives no writes")
         victim = rng.choice([primary, primary, primary, rng.choice(primary.replicas)])
-        method, started_s = rng.choice(["isolated", "deaf", "killed"]), cluster.now
+        method = rng.choice(["isolated", "deaf", "killed"])
+        started_s = cluster.now
         if method == "killed":
             self.faults.nodes_awaiting_restart.append(victim)
             victim.kill()
@@ -545,7 +568,9 @@ class FaultEpisodeRunner:
     @_register_episode(1.5, needs_healthy_cluster=True)
     def migrate(self, tag: str, primary: Node) -> None:
         """a slot migration or a new shape without faults, during which no request may fail"""
-        cluster, load, started_s = self._cluster, self._client_load, self._cluster.now
+        cluster = self._cluster
+        load = self._client_load
+        started_s = self._cluster.now
         with self._checks.ledger.forbid_losses("a migration"):
             if not self.migration_operator.can_migrate:
                 self.faults.reshape(primary)
@@ -558,7 +583,8 @@ class FaultEpisodeRunner:
                     raise Violation("shape", f"the cluster ignored the shape {self.faults.shape}")
                 return
             load.pause()
-            load.is_paused, started_s = False, cluster.now
+            load.is_paused = False
+            started_s = cluster.now
             task = cluster.spawn(self.migration_operator.migrate(tag))
             cluster.run_until(lambda: task.is_done, 10 * self._node_timeout_s + 10)
             if not (task.is_done and task.result and task.result.owns_key(tag)):
@@ -571,7 +597,8 @@ class FaultEpisodeRunner:
     @_register_episode(2, needs_healthy_cluster=True)
     def planned_failover(self, tag: str, primary: Node) -> None:
         """CLUSTER FAILOVER without faults, maybe during a migration, which may lose nothing"""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         if not primary.replicas:
             return
         with self._checks.ledger.forbid_losses("a manual failover"):
@@ -593,7 +620,9 @@ class FaultEpisodeRunner:
     @_register_episode(3, needs_healthy_cluster=True)
     def open_slot(self, tag: str, primary: Node) -> None:
         """a manual failover or restart while a slot is open, which may lose nothing"""
-        cluster, rng, operator = self._cluster, self._rng, self.migration_operator
+        cluster = self._cluster
+        rng = self._rng
+        operator = self.migration_operator
         if self._settings.kind is not ClusterKind.CLASSIC:
             return
         with self._checks.ledger.forbid_losses("a key-by-key migration"):
@@ -671,7 +700,8 @@ class FaultEpisodeRunner:
         if not self._settings.has_aof:
             return
         self._cluster.wait_for_leftover_deletion()
-        counts, set_aside = self.triggers.event_counts, PersistenceStep.KEYS_SET_ASIDE.value
+        counts = self.triggers.event_counts
+        set_aside = PersistenceStep.KEYS_SET_ASIDE.value
         before = counts[set_aside]
         with self._checks.ledger.forbid_losses("a restart of the cluster"):
             self._stop_and_start(tag, self._cluster.nodes)
@@ -683,7 +713,8 @@ class FaultEpisodeRunner:
     @_register_episode(0.7, needs_healthy_cluster=True)
     def replace_machine(self, tag: str, primary: Node) -> None:
         """a machine dies, and a new one takes its place"""
-        cluster, node = self._cluster, self._rng.choice([primary, *primary.replicas])
+        cluster = self._cluster
+        node = self._rng.choice([primary, *primary.replicas])
         if not (
             self._can_elect_successor(primary)
             and self.faults.data_loss_guard.try_permit_data_loss(node)

@@ -51,8 +51,10 @@ class FaultInjector:
     """Injects faults into one cluster."""
 
     def __init__(self, cluster: Cluster, settings: Settings, checks: InvariantChecks) -> None:
-        self._cluster, self._settings = cluster, settings
-        self._checks, self._ledger = checks, checks.ledger
+        self._cluster = cluster
+        self._settings = settings
+        self._checks = checks
+        self._ledger = checks.ledger
         self.data_loss_guard = DataLossGuard(cluster, checks.ledger)
         self.rng = Random(f"faults {cluster.seed}")
         self.shape = settings.layout.alternating_shapes[0]
@@ -131,7 +133,8 @@ class FaultInjector:
 
     def random_duration_s(self) -> float:
         """Draw the length of a fault."""
-        rng, unit_s = self.rng, self._settings.node_timeout_s
+        rng = self.rng
+        unit_s = self._settings.node_timeout_s
         if rng.random() < _LONG_FAULT_SHARE:
             return min(rng.uniform(5, 14) * unit_s, _LONG_FAULT_MAX_S)
         if self._settings.uses_defaults and rng.random() < 0.75:
@@ -176,7 +179,8 @@ class FaultInjector:
         self._schedule_postponed_repairs()
 
     def _schedule_postponed_repairs(self) -> None:
-        repairs, self._postponed_repairs = self._postponed_repairs or [], None
+        repairs = self._postponed_repairs or []
+        self._postponed_repairs = None
         for repair in repairs:
             self._schedule_repair(self.rng.uniform(0, 0.3), repair)
 
@@ -407,7 +411,8 @@ class FaultInjector:
     @_register_fault
     def revert_disk(self, node: Node) -> None:
         """a node restarts with an older copy of its snapshot and its AOF"""
-        disk, backup = node.disk, node.disk.copy_data_files()
+        disk = node.disk
+        backup = node.disk.copy_data_files()
         shard_id = node.gossip_state.myself.shard_id
 
         def revert() -> None:
@@ -479,10 +484,12 @@ class FaultInjector:
     @_register_fault
     def late_packets(self, node: Node) -> None:
         """packets to a node queue up, and keep arriving after its own have stopped getting out"""
-        cluster, others = self._cluster, self.other_nodes(node)
+        cluster = self._cluster
+        others = self.other_nodes(node)
         delay_s = self.rng.uniform(0.3, 2) * min(1, self._settings.node_timeout_s)
         # A sudden delay would look like silence, so the queue fills gradually.
-        growth_s, silence_s = 2 * delay_s, delay_s + self.random_duration_s()
+        growth_s = 2 * delay_s
+        silence_s = delay_s + self.random_duration_s()
         for step in range(1, _QUEUE_GROWTH_STEPS + 1):
             share = step / _QUEUE_GROWTH_STEPS
             self._schedule_fault_end(

@@ -72,7 +72,9 @@ class Forks:
         options: ForkOptions,
         run_fork: Callable[[Fork], None],
     ) -> None:
-        self._cluster, self._episodes, self._run_fork = cluster, episodes, run_fork
+        self._cluster = cluster
+        self._episodes = episodes
+        self._run_fork = run_fork
         self._counts: Counter[str] = Counter()
         #: The names of the forks, by event and occurrence.
         self._planned: dict[tuple[str, int], list[str]] = {}
@@ -97,7 +99,8 @@ class Forks:
 
     def inject_burst(self, fork: Fork, rng: Random) -> None:
         """In a fork, inject up to two faults into links, and then up to two into nodes."""
-        cluster, faults = self._cluster, self._episodes.faults
+        cluster = self._cluster
+        faults = self._episodes.faults
         self._planned.clear()
         faults.rng.seed(rng.random())
         self._episodes.abandon()

@@ -57,23 +57,28 @@ class Workload:
         clients: int = 1,
         read_share: float = 0.0,
     ) -> None:
-        self._cluster, self.keys = cluster, keys
-        self._pause_s, self._read_fraction = clients / per_second, read_share
+        self._cluster = cluster
+        self.keys = keys
+        self._pause_s = clients / per_second
+        self._read_fraction = read_share
         self._token_count = 0
         self._is_stopped = False
         self.records: list[OperationRecord] = []
         self._tasks = [cluster.spawn(self._run()) for _ in range(clients)]
 
     def _run(self) -> SimCoroutine[None]:
-        cluster, rng = self._cluster, self._cluster.rng
+        cluster = self._cluster
+        rng = self._cluster.rng
         client = cluster.new_client()
         while not self._is_stopped:
-            key, started_s = rng.choice(self.keys), cluster.now
+            key = rng.choice(self.keys)
+            started_s = cluster.now
             is_write = rng.random() >= self._read_fraction
             if is_write:
                 self._token_count += 1
                 text = b"%d," % self._token_count
-                reply = length = yield from client.call("APPEND", key, text)
+                reply = yield from client.call("APPEND", key, text)
+                length = reply
             else:
                 reply = yield from client.call("GET", key)
                 text = reply if isinstance(reply, bytes) else b""

@@ -28,8 +28,11 @@ class LastingFaults:
         load: ClientLoad,
         faults: FaultInjector,
     ) -> None:
-        self._cluster, self._timeout_s = cluster, settings.node_timeout_s
-        self._availability, self._client_load, self._faults = checks.availability, load, faults
+        self._cluster = cluster
+        self._timeout_s = settings.node_timeout_s
+        self._availability = checks.availability
+        self._client_load = load
+        self._faults = faults
         self._rng = Random(f"lasting faults {cluster.seed}")
 
     def require_service(self) -> None:
@@ -42,7 +45,8 @@ class LastingFaults:
 
     def hit_shard(self, primary: Node) -> None:
         """Hit the nodes of a shard in turn, and bring back only some of those that are down."""
-        cluster, rng = self._cluster, self._rng
+        cluster = self._cluster
+        rng = self._rng
         victims = [primary, *primary.replicas]
         if rng.random() < 0.4:
             victims = rng.sample([*victims, rng.choice(cluster.nodes)], len(victims))
@@ -61,7 +65,8 @@ class LastingFaults:
 
     def restart_during_full_sync(self, primary: Node) -> None:
         """Restart a primary while its replica is loading a snapshot, which takes very long."""
-        cluster, replica = self._cluster, self._rng.choice(primary.replicas)
+        cluster = self._cluster
+        replica = self._rng.choice(primary.replicas)
         replica.call("CONFIG", "SET", "key-load-delay", _ENDLESS_LOAD_DELAY_US)
         with replica.in_process_context() as machine:
             machine.replication.change_replid()

@@ -54,7 +54,8 @@ def compress_all_values(cluster: Cluster) -> None:
     samples = [b"".join(map(token_for_write, range(first, first + 40))) for first in range(200)]
     if not codec.set_dictionary(train(samples) or b""):
         raise RuntimeError("failed to train a dictionary for the simulated values")
-    codec.compresses_everything, codec.decompress_below_used_bytes = True, 1 << 62
+    codec.compresses_everything = True
+    codec.decompress_below_used_bytes = 1 << 62
     initialize = Keyspace.__init__
 
     def initialize_with_codec(keyspace: Keyspace, *arguments: Any, **options: Any) -> None:

@@ -39,7 +39,9 @@ class ClientLoad:
     """Sends requests at a steady rate, and in bursts at the moments that matter."""
 
     def __init__(self, cluster: Cluster, settings: Settings, checks: InvariantChecks) -> None:
-        self._cluster, self._settings, self._checks = cluster, settings, checks
+        self._cluster = cluster
+        self._settings = settings
+        self._checks = checks
         self._rng = Random(f"load {cluster.seed}")
         #: The operations on the strings in `APPEND_KEY_SUFFIXES`, for the linearizability check.
         self.append_records: list[OperationRecord] = []
@@ -50,7 +52,8 @@ class ClientLoad:
         self.is_paused = False
         self._idle_clients: list[Client] = []
         self._slot_owners: dict[int, str] = {}
-        self._busy_client_count = self._last_write_serial = 0
+        self._busy_client_count = 0
+        self._last_write_serial = 0
         self._idle_register_keys: dict[str, list[str]] = {tag: [] for tag in TRACKED_TAGS}
         self._created_keys: dict[str, list[str]] = {tag: [] for tag in TRACKED_TAGS}
         self._request_weights: dict[_RequestSender, float] = {
@@ -179,7 +182,8 @@ class ClientLoad:
         record = OperationRecord(key, token, length, True, sent_s, self._cluster.now, node.name)
         self.append_records.append(record)
         tag = stored_writes.tag_of(key)
-        previous, self.last_acked_write_by_tag[tag] = self.last_acked_write_by_tag.get(tag), record
+        previous = self.last_acked_write_by_tag.get(tag)
+        self.last_acked_write_by_tag[tag] = record
         if previous is not None and previous.node_name != node.name:
             former = next(each for each in self._cluster.nodes if each.name == previous.node_name)
             self._cluster.call_at(
@@ -195,7 +199,8 @@ class ClientLoad:
                 return
 
     def _append(self, client: Client, tag: str, token: bytes = b"") -> SimCoroutine[Any]:
-        key, sent_s = tag + self._rng.choice(APPEND_KEY_SUFFIXES), self._cluster.now
+        key = tag + self._rng.choice(APPEND_KEY_SUFFIXES)
+        sent_s = self._cluster.now
         token = token or self._new_token()
 
         def check(node: Node, length: int) -> None:
@@ -265,7 +270,8 @@ class ClientLoad:
     def _create_keys(
         self, client: Client, tag: str, suffixes: Sequence[str] = ()
     ) -> SimCoroutine[Any]:
-        first, sent_s = self._last_write_serial + 1, self._cluster.now
+        first = self._last_write_serial + 1
+        sent_s = self._cluster.now
         suffixes = suffixes or [f"key{first + n}" for n in range(self._rng.choice([1, 1, 2]))]
         tokens = {tag + suffix: self._new_token() for suffix in suffixes}
         self._created_keys[tag] += tokens
@@ -279,7 +285,8 @@ class ClientLoad:
 
     def _read_created_keys(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Read old and new keys together, which may be on different sides of an open slot."""
-        created, sent_s = self._created_keys[tag], self._cluster.now
+        created = self._created_keys[tag]
+        sent_s = self._cluster.now
         keys = [*self._rng.sample(created, 2), created[-1]]
 
         def check(node: Node, values: Sequence[bytes | None]) -> None:
@@ -292,7 +299,9 @@ class ClientLoad:
 
     def _read_or_write_collection(self, client: Client, tag: str) -> SimCoroutine[Any]:
         name, write, read = self._rng.choice(_COLLECTION_COMMANDS)
-        key, token, sent_s = tag + name, self._new_token(), self._cluster.now
+        key = tag + name
+        token = self._new_token()
+        sent_s = self._cluster.now
         is_write = self._rng.random() < 0.7
 
         def check(node: Node, reply: Any) -> None:
@@ -306,8 +315,11 @@ class ClientLoad:
 
     def _read_or_write_register(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Read, overwrite or delete a key that no other request is using."""
-        checks, free, sent_s = self._checks, self._idle_register_keys[tag], self._cluster.now
-        registers, choice = checks.ledger.possible_register_values, self._rng.random()
+        checks = self._checks
+        free = self._idle_register_keys[tag]
+        sent_s = self._cluster.now
+        registers = checks.ledger.possible_register_values
+        choice = self._rng.random()
         self._last_write_serial += 1
         is_new = len(free) < _MAX_REGISTER_KEYS and (not free or choice < 0.5)
         key = f"{tag}register{self._last_write_serial}" if is_new else free.pop(0)
@@ -335,7 +347,8 @@ class ClientLoad:
 
     def _write_untracked_key(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Send a command with a short TTL, a random result or a large value."""
-        rng, prefix = self._rng, tag + UNTRACKED_KEY_MARKER
+        rng = self._rng
+        prefix = tag + UNTRACKED_KEY_MARKER
         ttl_ms = rng.choice([100, 2000, 10**7])
         commands: Sequence[tuple[str, str, *tuple[Argument, ...]]] = (
             ("SET", f"{prefix}string", "x" * rng.choice([1, 20_000, 70_000]), "PX", ttl_ms),
@@ -352,7 +365,9 @@ class ClientLoad:
 
     def _write_and_check_wait(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Check that WAIT and WAITAOF count only the copies that really exist."""
-        token, sent_s, cluster = self._new_token(), self._cluster.now, self._cluster
+        token = self._new_token()
+        sent_s = self._cluster.now
+        cluster = self._cluster
         reply = yield from self._append(client, tag, token)
         if isinstance(reply, Exception):
             return reply
@@ -399,7 +414,9 @@ class ClientLoad:
 
     def _read_from_replica(self, client: Client, tag: str) -> SimCoroutine[Any]:
         """Read a slot's first key on a READONLY connection, preferably to one of its replicas."""
-        nodes, key, sent_s = self._cluster.nodes, tag + _FIRST_KEY_SUFFIX, self._cluster.now
+        nodes = self._cluster.nodes
+        key = tag + _FIRST_KEY_SUFFIX
+        sent_s = self._cluster.now
         likely = [node for node in nodes if node.primary and node.primary.owns_key(tag)]
         ip = self._rng.choice(self._rng.choice([likely or nodes, nodes])).ip
 
@@ -417,7 +434,8 @@ class ClientLoad:
 
     def _block_on_lists(self) -> SimCoroutine[None]:
         """Check that a blocked client is redirected when its slot moves."""
-        client, timeout_s = self._cluster.new_client(), self._settings.node_timeout_s
+        client = self._cluster.new_client()
+        timeout_s = self._settings.node_timeout_s
         client.timeout_s = 2 * timeout_s + 1
         while True:
             tag = self._rng.choice(TRACKED_TAGS)

@@ -35,7 +35,9 @@ class SlotMigrationOperator:
         on_step: Callable[[OperatorStep, Node, Node], None],
     ) -> None:
         self._on_step = on_step
-        self._cluster, self._settings, self._client_load = cluster, settings, load
+        self._cluster = cluster
+        self._settings = settings
+        self._client_load = load
         self._slot_owner_checks = checks.slot_owner_checks
         self._rng = Random(f"operator {cluster.seed}")
         self._client = cluster.new_client(2 * settings.node_timeout_s + 3)
@@ -88,7 +90,8 @@ class SlotMigrationOperator:
 
     def _migrate_atomically(self, tag: str, source: Node, target: Node) -> SimCoroutine[None]:
         source.log_action(f"MIGRATESLOTS {tag} to {target}")
-        mask, slot = source.gossip_state.myself.slot_mask, TRACKED_SLOTS[tag]
+        mask = source.gossip_state.myself.slot_mask
+        slot = TRACKED_SLOTS[tag]
         # The busy slot is not always the first one of its migration.
         lowest = (mask & -mask).bit_length() - 1
         is_extra = lowest not in TRACKED_SLOTS.values() and self._rng.random() < 0.5
@@ -108,7 +111,8 @@ class SlotMigrationOperator:
 
     def _migrate_key_by_key(self, tag: str, *primaries: Node) -> SimCoroutine[None]:
         """Move a slot as `redis-cli --cluster reshard` does, and start over after any error."""
-        checks, nodes = self._slot_owner_checks, self._cluster.nodes
+        checks = self._slot_owner_checks
+        nodes = self._cluster.nodes
         assert checks is not None
         # SETSLOT would override an unfinished handover.
         if any(n.is_loaded and n.gossip_state.slot_record.has_handover for n in nodes):
@@ -146,7 +150,8 @@ class SlotMigrationOperator:
     def _try_migrating_keys(
         self, tag: str, opened: OpenSlot, source: Node, target: Node
     ) -> SimCoroutine[bool]:
-        source_id, target_id = source.node_id, target.node_id
+        source_id = source.node_id
+        target_id = target.node_id
         if not target.owns_key(tag):
             self._on_step(OperatorStep.IMPORTING, target, source)
             if not (yield from self._setslot(target, tag, "IMPORTING", source_id)):
@@ -180,7 +185,8 @@ class SlotMigrationOperator:
     def _move_keys(
         self, tag: str, opened: OpenSlot, source: Node, target: Node
     ) -> SimCoroutine[bool]:
-        ask, checks = self._client.call_node, self._slot_owner_checks
+        ask = self._client.call_node
+        checks = self._slot_owner_checks
         assert checks is not None
         while True:
             process = source.process
@@ -214,7 +220,8 @@ def _is_migration_complete(tag: str, target: Node) -> bool:
     if not all(node.is_up and node.is_loaded for node in nodes):
         return False
     for node in nodes:
-        state, owner = node.gossip_state, node.gossip_state.owner_of(TRACKED_SLOTS[tag])
+        state = node.gossip_state
+        owner = node.gossip_state.owner_of(TRACKED_SLOTS[tag])
         # Another slot may be open because a node has loaded a snapshot that it didn't write.
         is_open = (
             TRACKED_SLOTS[tag] in state.migrating_to or TRACKED_SLOTS[tag] in state.importing_from

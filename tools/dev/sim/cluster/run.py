@@ -89,7 +89,9 @@ class Run(Cluster):
             seed, shards, replicas, spares, enable_debug_command="yes", **settings.directives
         )
         self.latency_s = settings.latency_s
-        self._settings, self._fork_options, self._keeps_log = settings, fork_options, keeps_log
+        self._settings = settings
+        self._fork_options = fork_options
+        self._keeps_log = keeps_log
         limits.set_ban(settings.ban_s)
         self._checks = InvariantChecks(self, settings)
         self.outcome = RunOutcome(seed)
@@ -121,7 +123,8 @@ class Run(Cluster):
         signal.signal(signal.SIGPROF, _on_cpu_limit)  # type: ignore[attr-defined,unused-ignore]
         timer = signal.ITIMER_PROF  # type: ignore[attr-defined,unused-ignore]
         signal.setitimer(timer, _CPU_LIMIT_S)  # type: ignore[attr-defined,unused-ignore]
-        outcome, ledger = self.outcome, self._checks.ledger
+        outcome = self.outcome
+        ledger = self._checks.ledger
         with outcome.capture_verdict():
             try:
                 run()
@@ -132,7 +135,8 @@ class Run(Cluster):
             finally:
                 # A crash explains any other failure, so it takes precedence.
                 self._check_crashes()
-        outcome.simulated_ms, outcome.fingerprint = int(self.now * 1000), self.fingerprint
+        outcome.simulated_ms = int(self.now * 1000)
+        outcome.fingerprint = self.fingerprint
         outcome.write_count = len(ledger.writes)
         outcome.loss_counts.update({cause.value: n for cause, n in ledger.loss_counts.items()})
         if self._keeps_log:
@@ -148,9 +152,11 @@ class Run(Cluster):
         # Some rules depend on whether a node has any keys, so leave some shards empty.
         self.write_keys(self.rng.choice([0, _UNTRACKED_KEY_COUNT, _UNTRACKED_KEY_COUNT]))
         self._checks.start()
-        load = self._load = ClientLoad(self, settings, self._checks)
+        load = ClientLoad(self, settings, self._checks)
+        self._load = load
         load.start()
-        episodes = self._episodes = FaultEpisodeRunner(self, settings, self._checks, load)
+        episodes = FaultEpisodeRunner(self, settings, self._checks, load)
+        self._episodes = episodes
         self.outcome.event_counts = episodes.triggers.event_counts
         self.outcome.fault_counts = episodes.faults.counts
         if not settings.uses_defaults:
@@ -176,7 +182,8 @@ class Run(Cluster):
             raise NotConverged("replay", f"this run has no fork {self._fork_options.only!r}")
 
     def _recover_and_check(self) -> None:
-        self._episodes.faults.is_stopped = self._episodes.migration_operator.is_paused = True
+        self._episodes.faults.is_stopped = True
+        self._episodes.migration_operator.is_paused = True
         self.log_line("app", "== no more faults")
         self._load.pause()
         self._wait_for_recovery(self._episodes)
@@ -204,13 +211,15 @@ class Run(Cluster):
 
     def _wait_for_recovery(self, episodes: FaultEpisodeRunner) -> None:
         """Wait until the cluster reports that it is healthy, and has done so for a moment."""
-        settings, counts = self._settings, episodes.triggers.event_counts
+        settings = self._settings
+        counts = episodes.triggers.event_counts
         seconds = (
             _CLASSIC_CLUSTER_RECOVERY_S
             if settings.kind is ClusterKind.CLASSIC
             else _RECOVERY_TIMEOUT_S
         )
-        deadline, before = self.now + seconds + 10 * settings.node_timeout_s, counts.copy()
+        deadline = self.now + seconds + 10 * settings.node_timeout_s
+        before = counts.copy()
         for node in self.nodes:
             node.disk.repair()
         while not self._stays_settled(episodes):
@@ -298,7 +307,8 @@ class Run(Cluster):
 
     def _shape_errors(self) -> Iterator[str]:
         primaries = [node for node in self.nodes if node.gossip_state.myself.slot_mask]
-        shards, replicas = len(self._settings.layout.replica_counts), None
+        shards = len(self._settings.layout.replica_counts)
+        replicas = None
         if self._settings.kind is not ClusterKind.CLASSIC:
             # A request for a new shape may have been lost, so ask the cluster.
             shards, replicas = self.nodes[0].shape

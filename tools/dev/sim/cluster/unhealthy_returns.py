@@ -27,8 +27,10 @@ class UnhealthyReturns:
     def __init__(
         self, cluster: Cluster, settings: Settings, ledger: WriteLedger, faults: FaultInjector
     ) -> None:
-        self._cluster, self._settings = cluster, settings
-        self._ledger, self._faults = ledger, faults
+        self._cluster = cluster
+        self._settings = settings
+        self._ledger = ledger
+        self._faults = faults
         self._rng = Random(f"returns {cluster.seed}")
         self._is_classic = settings.kind is ClusterKind.CLASSIC
         self._failover_s = 5 * settings.node_timeout_s + 3
@@ -70,7 +72,8 @@ class UnhealthyReturns:
 
     def _try_replace(self, tag: str, node: Node, *, hangs: bool) -> bool:
         """Stop a primary until it is replaced. Return whether it is then an in-sync replica."""
-        cluster, replicas = self._cluster, node.replicas
+        cluster = self._cluster
+        replicas = node.replicas
         self._faults.nodes_awaiting_restart.append(node)
         (node.pause if hangs else node.kill)()
         cluster.run_until(lambda: any(each.owns_key(tag) for each in replicas), self._failover_s)

@@ -69,7 +69,9 @@ class Peer:
     def boot_process(self) -> None:
         """Start or restart the process, with no connections."""
         self.boot_count += 1
-        self.is_up, self.has_power, self.is_paused = True, True, False
+        self.is_up = True
+        self.has_power = True
+        self.is_paused = False
         self.next_inbound_link_id = -1
         self.pipes.clear()
         self.queued_while_connecting.clear()
@@ -77,7 +79,8 @@ class Peer:
     def resume(self) -> None:
         """Resume a paused process and handle the queued events."""
         self.is_paused = False
-        waiting, self.events_queued_while_paused = self.events_queued_while_paused, []
+        waiting = self.events_queued_while_paused
+        self.events_queued_while_paused = []
         for event in waiting:
             self.receive(event)
 
@@ -183,7 +186,8 @@ class Network:
 
     def retransmit_stalled_packets(self) -> None:
         """Schedule the retransmission of packets whose direction is no longer cut."""
-        waiting, self.stalled_pipes = self.stalled_pipes, []
+        waiting = self.stalled_pipes
+        self.stalled_pipes = []
         for pipe in waiting:
             if self.is_cut(pipe.source, pipe.target):
                 self.stalled_pipes.append(pipe)
@@ -195,7 +199,8 @@ class Network:
         if self.is_cut(pipe.source, pipe.target):
             self.stalled_pipes.append(pipe)
             return
-        waiting, pipe.stalled_packets = pipe.stalled_packets, ()
+        waiting = pipe.stalled_packets
+        pipe.stalled_packets = ()
         for message in waiting:
             self._deliver(pipe, message)
 
@@ -213,7 +218,8 @@ class Network:
     ) -> None:
         """Start a connection attempt."""
         process.queued_while_connecting[link_id] = []
-        boot, target = process.boot_count, self.peer_by_address.get(ip)
+        boot = process.boot_count
+        target = self.peer_by_address.get(ip)
         if target is None or not target.has_power:
             if self.reports_unreachable_hosts:
                 when = self.queue.now + UNREACHABLE_ERROR_DELAY_MS
@@ -308,7 +314,8 @@ class Network:
 
     def kill(self, process: Peer, *, power_loss: bool = False) -> None:
         """Kill a process. Its machine closes its connections, unless it has lost power."""
-        process.is_up = process.is_paused = False
+        process.is_up = False
+        process.is_paused = False
         process.has_power = not power_loss
         process.events_queued_while_paused.clear()
         if power_loss:
@@ -340,7 +347,8 @@ class Network:
 
     def random_transit_ms(self, source: Peer, target: Peer) -> int:
         """Return a random transit time for a packet."""
-        delay, rng = self.latency_ms, self.queue.rng
+        delay = self.latency_ms
+        rng = self.queue.rng
         if self.jitter_ms:
             delay += rng.randrange(self.jitter_ms)
         if self.loss_percent and rng.randrange(100) < self.loss_percent:

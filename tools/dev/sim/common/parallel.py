@@ -92,10 +92,12 @@ def run_jobs(
     on_outcome: Callable[[T], object] = lambda outcome: None,
 ) -> int:
     """Run all jobs, print the failures, and return the exit code."""
-    started_at = reported_at = time.monotonic()
+    started_at = time.monotonic()
+    reported_at = started_at
     verdicts: Counter[Verdict] = Counter()
     failures: Counter[str] = Counter()
-    simulated_ms = done = 0
+    simulated_ms = 0
+    done = 0
     for result in _iter_outcomes(run_job, jobs, process_count):
         done += 1
         on_outcome(result)

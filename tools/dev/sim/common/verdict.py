@@ -73,7 +73,9 @@ class SimulationOutcome:
             self.failure_message = failure.failure_message
         except Exception as failure:  # any exception from the core counts as a failure
             self.verdict = Verdict.UNSAFE
-            self.failed_checker, self.failure_message = "crash", repr(failure)
+            self.failure_message = repr(failure)
+            self.failed_checker = "crash"
             if isinstance(failure, BrokenInvariant):
-                self.failed_checker, self.failure_message = "invariants", str(failure)
+                self.failed_checker = "invariants"
+                self.failure_message = str(failure)
             self.details = traceback.format_exc()

@@ -77,10 +77,14 @@ def ack_after_vote(replace: PatchFunction) -> None:
 
     def vote(turn: MemberTurn, candidate: NodeId, message: VoteRequest) -> None:
         state = turn.state
-        primary_id, term, is_attached = state.primary_id, state.term, state.is_attached_to_primary
+        primary_id = state.primary_id
+        term = state.term
+        is_attached = state.is_attached_to_primary
         grant_or_refuse_vote(turn, candidate, message)
         if is_attached and not state.is_attached_to_primary and state.role is Role.FOLLOWER:
-            state.primary_id, state.term, state.is_attached_to_primary = primary_id, term, True
+            state.primary_id = primary_id
+            state.term = term
+            state.is_attached_to_primary = True
 
     replace(grant_or_refuse_vote, vote)
 
@@ -136,7 +140,8 @@ def delete_log_before_full_sync(replace: PatchFunction) -> None:
     def delete(turn: MemberTurn, *, copies_all: bool) -> None:
         attach(turn, copies_all=copies_all)
         if copies_all:
-            turn.state.is_log_incomplete = turn.must_save = True
+            turn.state.is_log_incomplete = True
+            turn.must_save = True
 
     replace(attach, delete)
 
@@ -184,7 +189,8 @@ def check_lease_first(replace: PatchFunction) -> None:
     earlier: dict[MemberState, int] = {}
 
     def had_lease(state: MemberState, now: int) -> bool:
-        before, earlier[state] = earlier.get(state, now), now
+        before = earlier.get(state, now)
+        earlier[state] = now
         return has_lease(state, before)
 
     replace(has_lease, had_lease)

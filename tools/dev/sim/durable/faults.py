@@ -75,7 +75,8 @@ class DurableFaultInjector:
 
     def _maybe_kill_new_primary(self, node: Node) -> None:
         """Kill a newly elected primary within a few network delays, with 70% probability."""
-        network, queue = self.world.network, self.world.queue
+        network = self.world.network
+        queue = self.world.queue
 
         def kill(boot: int, unused_first: None) -> None:
             if queue.now < self.fault_phase_ends_at and node.boot_count == boot and node.is_up:
@@ -186,7 +187,8 @@ class DurableFaultInjector:
 
     def do_one_way(self) -> None:
         """Block a node's packets in one direction."""
-        node, is_outwards = self._random_node(), self.rng.random() < 0.5
+        node = self._random_node()
+        is_outwards = self.rng.random() < 0.5
         directed_links = [
             (node.index, other.index) if is_outwards else (other.index, node.index)
             for other in self.world.nodes
@@ -228,7 +230,8 @@ class DurableFaultInjector:
         )
 
     def _random_membership_change(self, node: Node) -> ShardChange:
-        rng, world = self.rng, self.world
+        rng = self.rng
+        world = self.world
         assert node.consensus_member is not None
         config = node.consensus_member.state.config_history[-1].config
         insiders = [each.name for each in world.nodes_of(node.shard_id)]

@@ -82,7 +82,8 @@ class GroundTruth:
         self, request: Request, value: AppendedNumbers, sent_at: int, now: int
     ) -> None:
         """Check that a reply is linearizable."""
-        key, longest = request.key, self.longest_seen_value_by_key.get(request.key, ())
+        key = request.key
+        longest = self.longest_seen_value_by_key.get(request.key, ())
         common = min(len(value), len(longest))
         if value[:common] != longest[:common]:
             lost = next(old for old, new in zip(longest, value, strict=False) if old != new)

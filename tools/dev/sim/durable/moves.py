@@ -21,7 +21,9 @@ class _SlotMigration:
 
     def __init__(self, world: World, source: Node, target: str, keys: Sequence[int]) -> None:
         assert source.consensus_member is not None
-        self.world, self.source, self.target = world, source, target
+        self.world = world
+        self.source = source
+        self.target = target
         self.slot_mask = sum(1 << key for key in keys)
         self.source_boot_count = source.boot_count
         self.primary_state = source.consensus_member.state.primary_state
@@ -62,7 +64,8 @@ class _SlotMigration:
         for node in self.world.nodes_of(self.target):
             if node.is_primary and node.is_responsive:
                 node.append(self.imported_keys_log_entry)
-                self.target_primary, self.import_end_offset = node, len(node.log)
+                self.target_primary = node
+                self.import_end_offset = len(node.log)
                 self.term = node.consensus_member.state.term if node.consensus_member else 0
                 self.schedule_step("wait_for_import_commit")
                 return

@@ -120,12 +120,16 @@ class Node(Peer):
 
     def __init__(self, world: World, index: int, name: str, shard_id: str, clock: Clocks) -> None:
         super().__init__(index, name, name)
-        self.world, self.shard_id, self.clock = world, shard_id, clock
+        self.world = world
+        self.shard_id = shard_id
+        self.clock = clock
         # ---- on disk
         self.saved_hard_state = encode_hard_state(HardState())
         self.nodes_conf: dict[str, list[str]] = {}
         self.log: list[Entry] = []
-        self.written_offset = self.synced_offset = self.pending_fsync_offset = 0
+        self.written_offset = 0
+        self.synced_offset = 0
+        self.pending_fsync_offset = 0
         #: False for a node that has no log and only acts as a witness.
         self.stores_data = True
         self.lost_power = False
@@ -234,7 +238,8 @@ class Node(Peer):
             self.written_offset = self.synced_offset + self.rng.randrange(
                 self.written_offset - self.synced_offset + 1
             )
-            self.synced_offset = self.pending_fsync_offset = self.written_offset
+            self.synced_offset = self.written_offset
+            self.pending_fsync_offset = self.written_offset
         self.world.network.kill(self, power_loss=power_loss)
 
     def has_all_migrated_keys(self, copy_id: str) -> bool:
@@ -301,7 +306,8 @@ class Node(Peer):
         self._notify_member_of_written_offset()
 
     def _notify_member_of_written_offset(self) -> None:
-        member, offset = self.consensus_member, acknowledgeable_offset(self)
+        member = self.consensus_member
+        offset = acknowledgeable_offset(self)
         if member is not None and offset > member.state.written_offset:
             self.apply_outputs(member.on_log_written(offset, self.now))
 
@@ -309,7 +315,10 @@ class Node(Peer):
         """Replace the log with the result of a full sync, even if the link has been lost since."""
         is_link_up = member.state.is_in_full_sync
         self.log, self.data = self.full_sync_entries, replay_log(self.full_sync_entries)
-        end = self.written_offset = self.synced_offset = self.pending_fsync_offset = len(self.log)
+        end = len(self.log)
+        self.written_offset = end
+        self.synced_offset = end
+        self.pending_fsync_offset = end
         self.writes = LastWriteOffsets(self.world.options.last_writes_table_size, end)
         self.world.on_log_appended(self, 0)
         self.apply_outputs(member.on_log_replaced(end, config_entries_in(self.log, 0), self.now))
@@ -348,7 +357,8 @@ class Node(Peer):
             case messages.AttachRequest():
                 if self.primary_link_id is not None:
                     self.world.network.close(self, self.primary_link_id)
-                self.primary_link_id, self.connect_started_at = None, self.world.queue.now
+                self.connect_started_at = self.world.queue.now
+                self.primary_link_id = None
                 # Until a full sync is written, the request describes a log that will be replaced.
                 if self.consensus_member and not self.consensus_member.state.is_reloading:
                     self.primary_link_id = self._connect(self.world.node(receiver), envelope)
@@ -369,7 +379,8 @@ class Node(Peer):
         self.world.network.send(self, link_id, envelope)
 
     def _connect(self, node: "Node", envelope: Envelope) -> LinkId:
-        link_id, self.next_link_id = self.next_link_id, self.next_link_id + 1
+        link_id = self.next_link_id
+        self.next_link_id = self.next_link_id + 1
         self.world.network.connect(self, link_id, node.ip)
         self._send_on_link(link_id, envelope)
         return link_id
@@ -478,7 +489,8 @@ class Node(Peer):
     # ---- requests ------------------------------------------------------------------------------
 
     def _execute_request(self, request: Request) -> None:
-        member, key = self.consensus_member, request.key
+        member = self.consensus_member
+        key = request.key
         if member is None or not self.serves_key(key) or not member.accepts_requests(self.now):
             self.world.on_reply(self, (request, None))
             return

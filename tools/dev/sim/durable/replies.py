@@ -82,9 +82,10 @@ class HeldReplies(Generic[Reply]):
         `barrier_offset` ends the entry written in place of a lease, if any.
         """
         for connection, offset, reply in self._current_pass_replies:
-            offset = self._awaited_offset_by_connection[connection] = max(
+            offset = max(
                 offset, barrier_offset, self._awaited_offset_by_connection.get(connection, 0)
             )
+            self._awaited_offset_by_connection[connection] = offset
             self._reply_sequence_number += 1
             heappush(
                 self._waiting_replies, (offset, self._reply_sequence_number, connection, reply)

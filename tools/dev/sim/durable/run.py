@@ -39,7 +39,8 @@ class Run:
 
     def run(self) -> DurableRunOutcome:
         """Run the simulation and return its outcome."""
-        outcome, bug = self.outcome, self.options.bug
+        outcome = self.outcome
+        bug = self.options.bug
         with (
             outcome.capture_verdict(),
             inject_bugs(*([BUGS[bug], disable_core_assertions] if bug else [])),
@@ -59,7 +60,8 @@ class Run:
         return [f"{at:>8} {text}" for at, text in sorted(lines, key=itemgetter(0))]
 
     def _run_phases(self) -> None:
-        world, options = self.world, self.options
+        world = self.world
+        options = self.options
         world.start_clients()
         world.run(WARMUP_MS)
         world.last_reply_at = world.queue.now
@@ -77,7 +79,8 @@ class Run:
 
     def _check_recovery(self) -> None:
         """Check that every key becomes writable again in time."""
-        world, options = self.world, self.options
+        world = self.world
+        options = self.options
         network = world.network
         delay_ms = network.latency_ms + network.jitter_ms + 200 * (network.loss_percent > 0)
         limit_ms = (

@@ -52,7 +52,8 @@ class World:
         #: Each client's pending request, with its node and start time.
         self.pending_requests: dict[int, tuple[Request, Node, int]] = {}
         self.are_clients_running = False
-        self.last_appended_number = self.last_request_serial = 0
+        self.last_appended_number = 0
+        self.last_request_serial = 0
         self.reply_count = 0
         self.last_reply_at = 0
         self.event_trace: list[tuple[int, str, Event]] = []
@@ -74,7 +75,8 @@ class World:
         for name in members:
             node = self._add_node(name, shard)
             node.log.append(first)
-            node.written_offset = node.synced_offset = 1
+            node.written_offset = 1
+            node.synced_offset = 1
         for number in range(size, size + self.options.spares):
             spare = self._add_node(f"{shard}{number}", shard)
             spare.saved_hard_state = encode_hard_state(HardState(is_log_incomplete=True))
@@ -141,7 +143,8 @@ class World:
         node = self.rng.choice(owners or self.nodes)
         number = None
         if self.rng.random() < self.options.write_share:
-            number = self.last_appended_number = self.last_appended_number + 1
+            number = self.last_appended_number + 1
+            self.last_appended_number = number
         self.send_request(client, node, key, number)
 
     def send_request(self, client: int, node: Node, key: int, number: int | None) -> None:

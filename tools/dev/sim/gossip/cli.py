@@ -82,7 +82,8 @@ def run(options: argparse.Namespace) -> int:
         options.reject(f"--timeline must end in .svg or .html: {options.timeline}")
     if options.runs > 1 and options.timeline:
         options.reject("--timeline only works with a single run")
-    seed, fixed = parse_seed(options.seed), _option_overrides(options)
+    seed = parse_seed(options.seed)
+    fixed = _option_overrides(options)
     if options.runs > 1:
         jobs = [
             SimulationJob(seed + i, options.nodes, tuple(fixed.items()))

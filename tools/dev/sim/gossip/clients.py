@@ -80,7 +80,8 @@ class SimulatedClients:
 
     def _apply_and_acknowledge_write(self, process: Process, slot: int) -> None:
         world = self.world
-        number, now = len(world.acknowledged_writes), world.queue.now
+        number = len(world.acknowledged_writes)
+        now = world.queue.now
         process.data.append(DataChange(now, slot, (number,)))
         self.cached_slot_owners[slot] = process
         world.on_write(AcknowledgedWrite(number, slot, now, process.index))

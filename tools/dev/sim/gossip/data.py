@@ -47,7 +47,8 @@ class Dataset:
 
     def start_new_history(self, history: str) -> None:
         """Start a new replication history after a promotion."""
-        self.previous_history_id, self.previous_history_end = self.history_id, self.offset
+        self.previous_history_end = self.offset
+        self.previous_history_id = self.history_id
         self.history_id = history
 
     def can_partial_sync(self, primary: "Dataset") -> bool:

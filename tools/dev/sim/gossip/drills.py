@@ -31,7 +31,8 @@ def _run_until_or_fail(
 
 def _early_failover_victim(world: World) -> Process | None:
     """Return the first primary if it's eligible for an early failover, otherwise None."""
-    first, options = world.processes[0], world.options
+    first = world.processes[0]
+    options = world.options
     if (
         options.redis_like_count
         or first.config.prefers_restart_to_failover
@@ -96,7 +97,8 @@ def reboot(world: World, faults: FaultInjector) -> None:
     """Kill a primary and its replica, and check that the restarted primary waits for
     the replica.
     """
-    primary, replica = world.processes[0], world.processes[world.options.primary_count]
+    primary = world.processes[0]
+    replica = world.processes[world.options.primary_count]
     faults.log_fault(f"restart {primary.name} {replica.name}")
     world.kill(primary)
     world.kill(replica)

@@ -94,7 +94,8 @@ class FaultInjector:
         self, description: str, undo: Callable[[], None], shortest_ms: int = 1, spread_ms: int = 0
     ) -> None:
         """Log a fault and schedule `undo` after a random time."""
-        world, generation = self.world, self.heal_generation
+        world = self.world
+        generation = self.heal_generation
         fault = self.log_fault(description, is_ongoing=True)
         world.active_fault_count += 1
         world.record_fault_change()
@@ -211,7 +212,8 @@ class FaultInjector:
 
     def do_new_address(self) -> None:
         """Restart a node at a new address, or swap the addresses of two nodes."""
-        process, other = self._random_live_process(), self._random_live_process()
+        process = self._random_live_process()
+        other = self._random_live_process()
         if process is None or other is None:
             return
         self.world.kill(process)
@@ -221,7 +223,8 @@ class FaultInjector:
                 self.world.change_address(process, f"10.9.0.{last}")
         else:
             self.world.kill(other)
-            ip, other_ip = process.ip, other.ip
+            ip = process.ip
+            other_ip = other.ip
             self.world.change_address(process, other_ip)
             self.world.change_address(other, ip)
             self._log_and_schedule_undo(
@@ -289,7 +292,8 @@ class FaultInjector:
 
     def do_shutdown(self) -> None:
         """Stop all nodes one by one, and restart them in random order."""
-        world, generation = self.world, self.heal_generation
+        world = self.world
+        generation = self.heal_generation
         gap_ms = self.rng.choice((5, 50, 300))
 
         def stop(process: Process, _unused: None) -> None:
@@ -330,7 +334,8 @@ class FaultInjector:
 
     def do_one_way(self) -> None:
         """Block all packets from a node, or all packets to it."""
-        process, outwards = self._random_process(), self.rng.random() < 0.5
+        process = self._random_process()
+        outwards = self.rng.random() < 0.5
         one = process.index
         others = [i for i in range(len(self.world.processes)) if i != one]
         directions = [(one, other) if outwards else (other, one) for other in others]
@@ -345,7 +350,8 @@ class FaultInjector:
 
     def do_reject(self) -> None:
         """Make a firewall reject connections between one or two nodes and some or all others."""
-        rng, processes = self.rng, self.world.processes
+        rng = self.rng
+        processes = self.world.processes
         inside = {self._random_live_process(primary=True) or self._random_process()}
         if rng.random() < 0.3:
             inside.add(self._random_process())
@@ -363,7 +369,8 @@ class FaultInjector:
 
     def do_slow(self) -> None:
         """Delay all packets to and from a node."""
-        network, process = self.world.network, self._random_process()
+        network = self.world.network
+        process = self._random_process()
         delay_ms = self.rng.randrange(self.world.options.node_timeout_ms)
         network.extra_delay_ms[process.index] = delay_ms
 

@@ -238,7 +238,8 @@ class Operators:
             return None
         if source.is_write_paused() or target.is_write_paused():
             return _RETRY
-        now, writes = self.world.queue.now, source.data.writes_by_slot.get(slot, set())
+        now = self.world.queue.now
+        writes = source.data.writes_by_slot.get(slot, set())
         if writes:
             target.data.append(DataChange(now, slot, tuple(sorted(writes))))
             source.data.append(DataChange(now, slot, clears_slot=True))

@@ -191,8 +191,11 @@ class Process(Peer):
         """Start the process from the state on its disk."""
         self.boot_process()
         self.up_since = now
-        self.primary_id, self.is_synced, self.sync_ends_at = None, False, None
-        self.link_down_since = self.writes_paused_until = None
+        self.primary_id = None
+        self.is_synced = False
+        self.sync_ends_at = None
+        self.link_down_since = None
+        self.writes_paused_until = None
         self.is_write_fenced = False
         self.core = GossipCore(
             self.config,
@@ -216,7 +219,8 @@ class Process(Peer):
 
     def run_timers(self) -> int:
         """Ping or tick if a server would, and return the time until the next deadline."""
-        now, routine = self.clock.monotonic(self.world.queue.now), self.core.routine
+        now = self.clock.monotonic(self.world.queue.now)
+        routine = self.core.routine
         if links := routine.links_to_ping(now):
             turn = self.core.turn_at(now)
             for node in filter(None, (link.node for link in links)):
@@ -270,10 +274,15 @@ class Process(Peer):
         match change:
             case BecomeReplica():
                 if self.primary_id != change.primary_id:
-                    self.is_synced, self.sync_ends_at, self.link_down_since = False, None, None
-                self.primary_id, self.primary_ip = change.primary_id, change.ip
+                    self.is_synced = False
+                    self.sync_ends_at = None
+                    self.link_down_since = None
+                self.primary_id = change.primary_id
+                self.primary_ip = change.ip
             case BecomePrimary():
-                self.primary_id, self.is_synced, self.sync_ends_at = None, False, None
+                self.primary_id = None
+                self.is_synced = False
+                self.sync_ends_at = None
                 self.data.start_new_history(f"{self.node_id} {self.boot_count} {now}")
             case FlushData():
                 self.data = Dataset(f"{self.node_id} {self.boot_count} {now}", start_offset=0)

@@ -46,5 +46,7 @@ def tick_replication(process: Process, network: Network, lag_ms: int, full_sync_
         if now < process.sync_ends_at:
             return
         process.data = source.data.copy_for_full_sync()
-    process.is_synced, process.sync_ends_at, process.link_down_since = True, None, None
+    process.is_synced = True
+    process.sync_ends_at = None
+    process.link_down_since = None
     process.data.replicate_from(source.data, now - lag_ms)

@@ -102,7 +102,8 @@ def run_until_converged(world: SentinelWorld) -> bool:
 
     An agreement can break again, because commands that a fault delayed may still arrive.
     """
-    started_at = settled_from = world.now
+    started_at = world.now
+    settled_from = started_at
     while world.now - settled_from < _STABLE_AGREEMENT_MS:
         if world.now - started_at >= _CONVERGENCE_TIMEOUT_MS:
             return False

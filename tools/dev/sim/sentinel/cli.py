@@ -16,7 +16,8 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def run(options: Namespace) -> int:
     """Run the seeds, and return the exit code."""
-    seed, fixed = parse_seed(options.seed), (("bug", options.bug), ("trace", options.trace))
+    seed = parse_seed(options.seed)
+    fixed = (("bug", options.bug), ("trace", options.trace))
     jobs = [SimulationJob(seed + number, None, fixed) for number in range(options.runs)]
     return run_jobs(run_job, jobs, max(1, min(options.jobs, options.runs)))
 

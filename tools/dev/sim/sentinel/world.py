@@ -35,7 +35,8 @@ class SimulatedProcess(Peer):
         self.port = port
         self.is_up = True
         self.frozen_until = 0
-        world.nodes[port] = world.network.peer_by_address[self.ip] = self
+        world.nodes[port] = self
+        world.network.peer_by_address[self.ip] = self
 
 
 class FakeServer(SimulatedProcess):
@@ -69,7 +70,8 @@ class FakeServer(SimulatedProcess):
         source = self.world.nodes[self.primary_port]
         assert isinstance(source, FakeServer)
         if source.is_up and source is not self and not self.world.network.is_cut(self, source):
-            self.offset, self.link_down_since = source.offset, None
+            self.offset = source.offset
+            self.link_down_since = None
         elif self.link_down_since is None:
             self.link_down_since = self.world.now
 
@@ -77,7 +79,8 @@ class FakeServer(SimulatedProcess):
         """Handle a command as Redis would."""
         if not isinstance(event, inputs.MessageReceived):
             return
-        link_id, args = event.link_id, cast("tuple[str, ...]", event.message)
+        link_id = event.link_id
+        args = cast("tuple[str, ...]", event.message)
         name = args[0]
         if name == "MULTI":
             self.queued_multi_commands[link_id] = []
@@ -108,7 +111,8 @@ class FakeServer(SimulatedProcess):
             case ("SLAVEOF", "NO", "ONE"):
                 self.primary_port = None
             case ("SLAVEOF", _, port):
-                self.primary_port, self.link_down_since = int(port), self.world.now
+                self.link_down_since = self.world.now
+                self.primary_port = int(port)
             case ("CLIENT", "PAUSE", duration, "WRITE"):
                 self.writes_paused_until = self.world.now + int(duration)
             case ("CLIENT", "KILL", "TYPE", kind):
@@ -138,9 +142,12 @@ class FakeServer(SimulatedProcess):
         else:
             down = self.link_down_since
             lines += [
-                *("role:slave", f"master_host:{HOST}", f"master_port:{self.primary_port}"),
+                "role:slave",
+                f"master_host:{HOST}",
+                f"master_port:{self.primary_port}",
                 f"master_link_status:{'up' if down is None else 'down'}",
-                *("slave_priority:100", f"slave_repl_offset:{self.offset}"),
+                "slave_priority:100",
+                f"slave_repl_offset:{self.offset}",
             ]
             if down is not None:
                 seconds = (self.world.now - down) // 1000
@@ -158,7 +165,8 @@ class SentinelProcess(SimulatedProcess):
         primary = storage.add_primary(
             state, PRIMARY_NAME, Address(HOST, PRIMARY_PORT), quorum, world.now
         )
-        primary.down_after, primary.failover_timeout = world.down_after, world.failover_timeout
+        primary.down_after = world.down_after
+        primary.failover_timeout = world.failover_timeout
         self.saved_config_lines: tuple[str, ...] = ()
         self._boot(state)
 
@@ -192,7 +200,8 @@ class SentinelProcess(SimulatedProcess):
         self.execute_outputs(outputs)
 
     def _schedule_tick(self, when: int) -> None:
-        boot_count, self.next_tick_at = self.boot_count, max(when, self.world.now + 1)
+        boot_count = self.boot_count
+        self.next_tick_at = max(when, self.world.now + 1)
         planned_at = self.next_tick_at
         self.world.call_later(
             planned_at - self.world.now, lambda: self._tick(boot_count, planned_at)
@@ -320,7 +329,8 @@ class SentinelWorld:
     def freeze(self, node: SimulatedProcess, until: int) -> None:
         """Suspend a process until the given time. Its connections stay open."""
         if node.is_up:
-            node.is_paused, node.frozen_until = True, until
+            node.is_paused = True
+            node.frozen_until = until
             self.queue.push(until, self._thaw, node, until)
 
     def _thaw(self, node: SimulatedProcess, until: int) -> None:

@@ -15,7 +15,8 @@ from clustrio.tools.common.wire import CallError, RespConnection, connect, encod
 from clustrio.tools.local.shape import HOST
 
 #: Placeholders for the batch number and for the number of the key group being written.
-_BATCH_PLACEHOLDER, _KEY_GROUP_PLACEHOLDER = "########", "@@@@@@@@"
+_BATCH_PLACEHOLDER = "########"
+_KEY_GROUP_PLACEHOLDER = "@@@@@@@@"
 _BATCH_REQUESTS: Final = 64
 _BATCH_BYTES: Final = 32_768
 _CONNECTIONS: Final = 4

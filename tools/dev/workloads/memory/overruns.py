@@ -53,7 +53,8 @@ def _grow_tracking_table(trial: TrialServer) -> None:
 
 def _write_and_disconnect(how: int, trial: TrialServer) -> None:
     _fill_with_strings(trial, 200)
-    writer, count = _connect(trial), 3 * trial.scale.maxmemory_bytes // MB
+    writer = _connect(trial)
+    count = 3 * trial.scale.maxmemory_bytes // MB
     writer.socket.sendall(encode(*(f"SETBIT day:{n} 8000000 1".split() for n in range(count))))
     writer.socket.shutdown(how)
     calls = f"calls={count},"

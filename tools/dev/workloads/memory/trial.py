@@ -74,7 +74,8 @@ def peak_memory_bytes(pid: int) -> int:
 @contextmanager
 def sampling_memory(measure: Callable[[], int]) -> Iterator[list[int]]:
     """Sample memory usage until the block exits or the process ends."""
-    samples, should_stop = [measure()], threading.Event()
+    samples = [measure()]
+    should_stop = threading.Event()
 
     def watch() -> None:
         with suppress(ProcessLookupError, FileNotFoundError):
@@ -110,7 +111,8 @@ class TrialServer(ExitStack):
         self, command: Sequence[str], scale: BenchmarkScale, prefix: Sequence[str] = ()
     ) -> None:
         super().__init__()
-        self.command, self.scale = command, scale
+        self.command = command
+        self.scale = scale
         self.server = self.enter_context(ServerProcess([*prefix, *command], _SERVER_OPTIONS))
         self.call = self.enter_context(closing(LocalConnection(self.server.port, TIMEOUT_S))).call
         self.baseline_bytes = anonymous_memory_bytes(self.server.pid)

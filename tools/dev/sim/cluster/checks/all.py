@@ -25,9 +25,12 @@ class InvariantChecks:
     """The invariants of one run. They observe the nodes without affecting them."""
 
     def __init__(self, cluster: Cluster, settings: Settings) -> None:
-        self._cluster, self._settings = cluster, settings
-        self.violation_reporter = report = ViolationReporter(cluster)
-        self.ledger = ledger = WriteLedger(cluster, settings, report)
+        self._cluster = cluster
+        self._settings = settings
+        report = ViolationReporter(cluster)
+        self.violation_reporter = report
+        ledger = WriteLedger(cluster, settings, report)
+        self.ledger = ledger
         self._consensus = ConsensusChecks(cluster, settings, ledger, report)
         self._elections = ElectionChecks(report)
         self._failure_detection = FailureDetectionChecks(cluster, settings, report)
@@ -135,7 +138,8 @@ class InvariantChecks:
 
     def on_write(self, node: Node, key: str, token: bytes, sent_s: float) -> bool:
         """Check and record an acknowledged write. Return whether the reply counts."""
-        settings, cause = self._settings, self.reply_loss_cause(node, key, sent_s, is_write=True)
+        settings = self._settings
+        cause = self.reply_loss_cause(node, key, sent_s, is_write=True)
         self.ledger.add(token, key, node, cause)
         if settings.kind is ClusterKind.DURABLE:
             self._consensus.check_acked_write_on_disk(node, token)

@@ -30,8 +30,10 @@ class ConsensusChecks:
     def __init__(
         self, cluster: Cluster, settings: Settings, ledger: WriteLedger, report: ViolationReporter
     ) -> None:
-        self._cluster, self._settings = cluster, settings
-        self._ledger, self._report_violation = ledger, report.fail_job
+        self._cluster = cluster
+        self._settings = settings
+        self._ledger = ledger
+        self._report_violation = report.fail_job
         # The keys of these tables start with the ID of the shard.
         self._primary_by_term: dict[tuple[str, int], str] = {}
         self._votes: dict[tuple[str, str, int], str] = {}
@@ -76,7 +78,8 @@ class ConsensusChecks:
                         "lease within promise", f"{node} relies on a promise for too long"
                     )
             with node.in_process_context():
-                now_ms, has_lease = node.shard.read_monotonic_ms(), node.shard.has_leader_lease()
+                now_ms = node.shard.read_monotonic_ms()
+                has_lease = node.shard.has_leader_lease()
             if (
                 has_lease
                 and now_ms > state.primary_state.lease_expires_at
@@ -94,7 +97,8 @@ class ConsensusChecks:
         """Check that an acknowledged write is in the files that were promised."""
         if self._cluster.now < self._last_power_loss_at + 4 * self._settings.node_timeout_s:
             return
-        is_synced, disks = self._settings.syncs_every_write, self._ledger.disk_by_node_id
+        is_synced = self._settings.syncs_every_write
+        disks = self._ledger.disk_by_node_id
         for config in (entry.config for entry in _member_state(node).config_history[-2:]):
             members = (disks[member_id] for member_id in config.members)
             count = sum(
@@ -119,7 +123,8 @@ class ConsensusChecks:
     # --- elections --------------------------------------------------------------------------------
 
     def _on_election(self, node: Node, state: MemberState, term: int) -> None:
-        shard_id, config = state.shard_id, state.config
+        shard_id = state.shard_id
+        config = state.config
         if self._primary_by_term.setdefault((shard_id, term), state.node_id) != state.node_id:
             self._report_violation(
                 "one winner per term", f"{node} is the second primary of term {term}"
@@ -226,7 +231,8 @@ class ConsensusChecks:
     # --- commits ----------------------------------------------------------------------------------
 
     def _on_commit(self, node: Node, state: MemberState, offset: int) -> None:
-        entry, config = LogPosition(state.term, offset), state.config_history[-1].config
+        entry = LogPosition(state.term, offset)
+        config = state.config_history[-1].config
         self._commit_position_by_term.setdefault(state.shard_id, {})[state.term] = entry
         if _term_at_offset(state, offset) != state.term:
             self._report_violation(

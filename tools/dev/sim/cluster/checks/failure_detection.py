@@ -17,7 +17,8 @@ class FailureDetectionChecks:
     """Checks that a process that is only slow or unreachable isn't treated as gone."""
 
     def __init__(self, cluster: Cluster, settings: Settings, report: ViolationReporter) -> None:
-        self._cluster, self._report_violation = cluster, report.fail_job
+        self._cluster = cluster
+        self._report_violation = report.fail_job
         self._memory_s = 2 * settings.node_timeout_s + _RECONNECT_S
 
     def on_event(self, node: Node, event: ProtocolEvent) -> None:
@@ -34,7 +35,8 @@ class FailureDetectionChecks:
         return node if node and node.started_at < self._cluster.now - self._memory_s else None
 
     def _check_suspicion(self, node: Node, suspect_id: str) -> None:
-        suspect, view = self._long_running_node(suspect_id), node.gossip_state.nodes.get(suspect_id)
+        suspect = self._long_running_node(suspect_id)
+        view = node.gossip_state.nodes.get(suspect_id)
         if suspect is None or view is None or not view.is_fast_failure:
             return
         is_listening = view.ip == suspect.ip and view.cport in suspect.listeners

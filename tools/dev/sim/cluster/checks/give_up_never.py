@@ -36,8 +36,10 @@ class GiveUpNeverChecks:
         report: ViolationReporter,
         promotions: PromotionChecks,
     ) -> None:
-        self._cluster, self._settings = cluster, settings
-        self._ledger, self._reporter = ledger, report
+        self._cluster = cluster
+        self._settings = settings
+        self._ledger = ledger
+        self._reporter = report
         self._promotions = promotions
         self._last_serving_states: dict[str, _LastServingState] = {}
 
@@ -84,7 +86,8 @@ class GiveUpNeverChecks:
         return tip is not None and (tip.epoch, tip.primary_start_count) == NO_TERM
 
     def _writes_of(self, node_id: str, tag: str) -> set[bytes]:
-        node, disk = self._cluster.node_with_id(node_id), self._ledger.disk_by_node_id.get(node_id)
+        node = self._cluster.node_with_id(node_id)
+        disk = self._ledger.disk_by_node_id.get(node_id)
         if node is not None and node.is_loaded:
             return self._promotions.promotable_writes(node, tag)
         return set() if disk is None else stored_writes.tokens_in_aof(disk, is_synced=False)

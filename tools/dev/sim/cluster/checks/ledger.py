@@ -68,7 +68,9 @@ class WriteLedger:
     """Follows each tracked write through the memory and the files of all nodes."""
 
     def __init__(self, cluster: Cluster, settings: Settings, report: ViolationReporter) -> None:
-        self._cluster, self._settings, self._reporter = cluster, settings, report
+        self._cluster = cluster
+        self._settings = settings
+        self._reporter = report
         self.writes: dict[bytes, AcknowledgedWrite] = {}
         self.required_writes_by_hash_tag: dict[str, set[bytes]] = {
             tag: set() for tag in TRACKED_TAGS
@@ -311,7 +313,8 @@ class WriteLedger:
 
     def check_aof(self, node: Node) -> None:
         """Check that a node's AOF has its acknowledged writes, and has synced them in time."""
-        machine, now = node.server_state_machine, self._cluster.now
+        machine = node.server_state_machine
+        now = self._cluster.now
         is_complete = machine.persistence.aof_state is AofState.ON and not node.process.is_paused
         if not is_complete or self.has_disk_fault(node):
             return

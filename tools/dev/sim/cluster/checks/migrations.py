@@ -58,8 +58,10 @@ class MigrationChecks:
     def __init__(
         self, cluster: Cluster, settings: Settings, ledger: WriteLedger, report: ViolationReporter
     ) -> None:
-        self._cluster, self._settings = cluster, settings
-        self._ledger, self._reporter = ledger, report
+        self._cluster = cluster
+        self._settings = settings
+        self._ledger = ledger
+        self._reporter = report
         #: Each source's latest atomic migration to each target, and all that reached a handover.
         self._exports: dict[tuple[Node, str], Migration] = {}
         self._handovers: list[Migration] = []
@@ -154,7 +156,8 @@ class MigrationChecks:
                     self._primary_seen_at[node, other.shard_id] = now
 
     def _is_in_sync(self, node: Node) -> bool:
-        primary, replication = node.primary, node.server_state_machine.replication
+        primary = node.primary
+        replication = node.server_state_machine.replication
         return (
             primary is not None
             and primary.has_opened_ports
@@ -211,7 +214,8 @@ class MigrationChecks:
 
     def check_missing_moved_writes(self, node: Node, tag: str, missing: set[bytes]) -> None:
         """Check a new primary that is missing moved writes. No ordinary cause excuses that."""
-        lost_at, moves = self._data_lost_at[node.node_id], self._moves
+        lost_at = self._data_lost_at[node.node_id]
+        moves = self._moves
         if vouched := {w for w in missing if node.node_id in moves[w][1] and lost_at < moves[w][0]}:
             text = f"{node} serves without the moved {self._ledger.describe_oldest_write(vouched)}"
             self._reporter.fail_job("migration", f"{text}, although it wasn't skipped")
@@ -244,7 +248,8 @@ class MigrationChecks:
                 self._check_settled(member_id, tag, old)
 
     def _check_settled(self, member_id: str, tag: str, tokens: set[bytes]) -> None:
-        node, places = self._cluster.node_with_id(member_id), {}
+        node = self._cluster.node_with_id(member_id)
+        places = {}
         if node is not None and node.is_loaded:
             places["memory"] = stored_writes.tokens_in_memory(node, tag)
         if self._settings.has_aof and (disk := self._ledger.disk_by_node_id.get(member_id)):

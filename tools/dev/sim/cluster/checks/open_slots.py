@@ -23,8 +23,11 @@ class OpenSlot:
     def __init__(
         self, tag: str, source: Node, target: Node, ledger: WriteLedger, checks: MigrationChecks
     ) -> None:
-        self._tag, self._ledger, self._checks = tag, ledger, checks
-        self.source_anchor, self.target_anchor = anchor_slot(source), anchor_slot(target)
+        self._tag = tag
+        self._ledger = ledger
+        self._checks = checks
+        self.source_anchor = anchor_slot(source)
+        self.target_anchor = anchor_slot(target)
         self._migration = self._batch = checks.new_migration(source, target)
         self.writes_on_target: set[bytes] = set()
         self._acknowledged_by_target: set[bytes] = set()

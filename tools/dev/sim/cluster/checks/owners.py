@@ -58,8 +58,10 @@ class SlotOwnerChecks:
     def __init__(
         self, cluster: Cluster, settings: Settings, ledger: WriteLedger, report: ViolationReporter
     ) -> None:
-        self._cluster, self._settings = cluster, settings
-        self._ledger, self._reporter = ledger, report
+        self._cluster = cluster
+        self._settings = settings
+        self._ledger = ledger
+        self._reporter = report
         self.promotion_checks = PromotionChecks(cluster, settings, ledger, report)
         self._give_up_never_checks = GiveUpNeverChecks(
             cluster, settings, ledger, report, self.promotion_checks
@@ -105,7 +107,8 @@ class SlotOwnerChecks:
 
     def on_step(self, node: Node) -> None:
         """Process any change to the slots that a node claims or serves."""
-        state, is_healthy = node.gossip_state, node.cluster_part.routing_state.is_cluster_state_ok
+        state = node.gossip_state
+        is_healthy = node.cluster_part.routing_state.is_cluster_state_ok
         myself = state.myself
         claims = (
             node.process,
@@ -235,7 +238,8 @@ class SlotOwnerChecks:
                     return LossCause.OVERRIDDEN_MIGRATION
                 opened.permit_hidden_writes(node, [key])
             return None
-        rival, kind = owner.rivals.get(node.node_id), "write" if is_write else "read"
+        rival = owner.rivals.get(node.node_id)
+        kind = "write" if is_write else "read"
         if rival is None:
             self._reporter.fail_job(
                 "routing", f"{node} served a {kind} in {owner.node}'s slot {tag}"
@@ -301,7 +305,8 @@ class SlotOwnerChecks:
     def _on_claim(
         self, node: Node, slot: int, promotion: Promotion | None, *, wins: bool = False
     ) -> None:
-        owner, state = self._owners[slot], node.gossip_state
+        owner = self._owners[slot]
+        state = node.gossip_state
         epoch = state.myself.config_epoch
         if node.node_id == owner.node_id:
             owner.epoch = epoch
@@ -323,7 +328,8 @@ class SlotOwnerChecks:
         if wins and (is_in_shard or is_claimed):
             self._transfer_ownership(node, slot, promotion, is_in_shard=is_in_shard)
         elif node.node_id not in owner.rivals or promotion is not None:
-            rival = owner.rivals[node.node_id] = RivalClaimant(node.process)
+            rival = RivalClaimant(node.process)
+            owner.rivals[node.node_id] = rival
             if not is_in_shard and any(
                 self.migration_checks.last_handover_of(node, tag) for tag in self._shares_of(slot)
             ):
@@ -356,7 +362,9 @@ class SlotOwnerChecks:
         self._ledger.permit_loss(tag, missing - moved, cause, node)
 
     def _on_restart(self, node: Node, slot: int, owner: _Owner) -> None:
-        owner.process, cause, owner.exit_loss_cause = node.process, owner.exit_loss_cause, None
+        owner.process = node.process
+        cause = owner.exit_loss_cause
+        owner.exit_loss_cause = None
         for tag, missing in self._writes_missing_on_new_owner(node, slot).items():
             if cause is not None:
                 self.promotion_checks.check_restart_missing_writes(node, tag, missing)
@@ -372,9 +380,11 @@ class SlotOwnerChecks:
         if not is_in_shard and old.exit_loss_cause is not None and _is_serving(old.node, slot):
             # It has compared its data, but the cluster is down because of another shard.
             self._on_restart(old.node, slot, old)
-        new = self._owners[slot] = evolve(_owner_record_for(node), rivals=old.rivals)
+        new = evolve(_owner_record_for(node), rivals=old.rivals)
+        self._owners[slot] = new
         new.rivals.pop(node.node_id, None)
-        rival = new.rivals[old.node_id] = RivalClaimant(old.process)
+        rival = RivalClaimant(old.process)
+        new.rivals[old.node_id] = rival
         if promotion is not None and _succeeds(promotion, old):
             # A primary that restarted has already lost writes, even if it agrees to the failover.
             promotion = promotion._replace(
@@ -432,7 +442,8 @@ class SlotOwnerChecks:
             self._permit_loss(node, tag, missing, cause)
 
     def _on_change_of_shard(self, node: Node, tag: str, old: _Owner, missing: set[bytes]) -> None:
-        ledger, checks = self._ledger, self.migration_checks
+        ledger = self._ledger
+        checks = self.migration_checks
         handover = checks.handover_between(old.node_id, node, tag)
         last = handover or checks.last_handover_of(node, tag)
         if handover is None and self._is_disk_gone(old):

@@ -48,8 +48,10 @@ class PromotionChecks:
     def __init__(
         self, cluster: Cluster, settings: Settings, ledger: WriteLedger, report: ViolationReporter
     ) -> None:
-        self._cluster, self._settings = cluster, settings
-        self._ledger, self._reporter = ledger, report
+        self._cluster = cluster
+        self._settings = settings
+        self._ledger = ledger
+        self._reporter = report
         #: The last time at which no fault was active, and all links had recovered.
         self._last_fault_free_at = 0.0
         #: When an operator last sent CLUSTER FAILOVER FORCE to each node.

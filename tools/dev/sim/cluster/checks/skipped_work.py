@@ -28,15 +28,19 @@ from .timers import check_timers
 HEARTBEATS_PER_CHECK = 101
 #: Links are compared separately, and the others are updated lazily.
 _IGNORED_FIELDS = (
-    *("outbound_link", "inbound_link"),
-    *("cached_stored_node", "replicated_us_at", "orphaned_at"),
+    "outbound_link",
+    "inbound_link",
+    "cached_stored_node",
+    "replicated_us_at",
+    "orphaned_at",
 )
 _NODE_FIELDS = [each.name for each in fields(Node) if each.name not in _IGNORED_FIELDS]
 
 
 def _copy_core(cluster: Cluster) -> GossipCore:
     """Return a copy that skips nothing, and that reads the data of the same node."""
-    listener, config = cluster.core.routine.on_deadline_changed, cluster.core.config
+    listener = cluster.core.routine.on_deadline_changed
+    config = cluster.core.config
     core = deepcopy(cluster.core, {id(cluster): cluster, id(listener): bool, id(config): config})
     core.routine.suspend()
     return core
@@ -81,7 +85,8 @@ def check_skipped_work(machine: Machine) -> None:
     machine.timers.add_check(partial(check_timers, machine))
     if (cluster := machine.cluster) is None:
         return
-    routine, ping_numbers = cluster.core.routine, count(1)
+    routine = cluster.core.routine
+    ping_numbers = count(1)
 
     def encode_and_check_ping(link: Link) -> bytes:
         if next(ping_numbers) % HEARTBEATS_PER_CHECK:
@@ -94,7 +99,8 @@ def check_skipped_work(machine: Machine) -> None:
         return frame
 
     routine.encode_ping = encode_and_check_ping  # type: ignore[method-assign]
-    receive, numbers = cluster.timer.receive_repeated_heartbeat, count(1)
+    receive = cluster.timer.receive_repeated_heartbeat
+    numbers = count(1)
 
     def receive_and_check(link_id: int, frame: bytes) -> bytes | None:
         if not routine.tick_at or next(numbers) % HEARTBEATS_PER_CHECK:
@@ -122,7 +128,8 @@ def _raise(failure: AssertionError) -> None:
 def _check_heartbeat(
     cluster: Cluster, core: GossipCore, event: MessageReceived, reply: bytes
 ) -> None:
-    state, now = cluster.core.state, cluster.core.routine.last_run_at
+    state = cluster.core.state
+    now = cluster.core.routine.last_run_at
     outputs = core.step(event, now)
     assert is_uneventful(outputs), f"a skipped heartbeat had effects: {outputs}"
     assert not outputs.link_actions

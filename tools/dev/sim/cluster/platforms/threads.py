@@ -90,7 +90,8 @@ class Pool:
             self._is_busy = False
             return
         job, report = self._jobs.popleft()
-        result, failure = None, None
+        result = None
+        failure = None
         try:
             result = _run_as_thread(job)
         except Exception as error:
@@ -103,7 +104,8 @@ class Pool:
         calling_process().call_later(calling_process().random_thread_delay_s(), finish)
 
     def close(self, *, waits: bool) -> None:
-        jobs, self._jobs = self._jobs, deque()
+        jobs = self._jobs
+        self._jobs = deque()
         for job, _ in jobs if waits else ():
             with suppress(OSError):  # The real class also discards the results.
                 job()

@@ -20,7 +20,8 @@ class File:
     def __init__(self, target: Inode | Directory, flags: int) -> None:
         self._process = calling_process()
         self._disk = self._process.host.disk
-        self.inode_or_directory, self.flags = target, flags
+        self.inode_or_directory = target
+        self.flags = flags
         self._offset = 0
         self.descriptor = self._process.add_file(self)
 

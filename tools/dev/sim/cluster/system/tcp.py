@@ -25,13 +25,17 @@ Address = tuple[str, int]
 class Socket(Pollable):
     """A non-blocking IPv4 socket, with the methods of `socket.socket` that the server uses."""
 
-    family, type, proto = socket.AF_INET, socket.SOCK_STREAM, 0
+    family = socket.AF_INET
+    type = socket.SOCK_STREAM
+    proto = 0
 
     def __init__(self, process: Process) -> None:
         super().__init__(process)
-        self._world, self._host = process.world, process.host
+        self._world = process.world
+        self._host = process.host
         self._host_boot_count = process.host.boot_count
-        self._ip, self._port = process.host.ip, 0
+        self._ip = process.host.ip
+        self._port = 0
         self.remote_address: Address = ("", 0)
         self._peer: Socket | None = None
         #: The connections that wait for `accept`; None unless the socket is listening.
@@ -46,7 +50,8 @@ class Socket(Pollable):
         #: The segments in transit, with their times of arrival.
         self._outbox: deque[tuple[float, bytes | None]] = deque()
         self._outbox_bytes = 0
-        self._is_transmit_scheduled = self._resets_on_close = False
+        self._is_transmit_scheduled = False
+        self._resets_on_close = False
         self._backoff_s = _DATA_BACKOFF_RANGE_S[0]
         #: Called with the peer's data at the moment it is sent, before it travels.
         self.on_peer_send: Callable[[bytes], None] | None = None
@@ -94,7 +99,8 @@ class Socket(Pollable):
         return self.remote_address
 
     def _latency(self) -> float:
-        world, remote_ip = self._world, self.remote_address[0]
+        world = self._world
+        remote_ip = self.remote_address[0]
         held_until = (
             world.packets_held_until.get((self._ip, remote_ip, self.is_cluster_bus_connection), 0)
             if world.packets_held_until
@@ -104,7 +110,9 @@ class Socket(Pollable):
 
     def _firewall_rules(self) -> tuple[FirewallAction | None, FirewallAction | None]:
         """Return the firewall rules for the way to the peer, and for the way back."""
-        ours, theirs, rules = self._ip, self.remote_address[0], self._world.firewall_rules
+        ours = self._ip
+        theirs = self.remote_address[0]
+        rules = self._world.firewall_rules
         target = self._world.hosts.get(theirs)
         if (
             target is None
@@ -123,10 +131,12 @@ class Socket(Pollable):
     # --- opening and closing ----------------------------------------------------------------------
 
     def listen(self, port: int, backlog: int) -> None:
-        self._port, self._backlog_limit = port, backlog
+        self._port = port
+        self._backlog_limit = backlog
         if self._port in self._host.listeners:
             raise os_error(errno.EADDRINUSE)
-        self._host.listeners[self._port], self._backlog = self, deque()
+        self._host.listeners[self._port] = self
+        self._backlog = deque()
 
     def accept(self) -> "Socket":
         if not self._backlog:
@@ -166,7 +176,8 @@ class Socket(Pollable):
         if len(listener._backlog) > listener._backlog_limit:
             world.call_at(world.now + backoff_s, self._on_syn, backoff_s * 2)
             return
-        peer = self._peer = Socket(listener.process)
+        peer = Socket(listener.process)
+        self._peer = peer
         peer._port, peer.remote_address, peer._peer = listener._port, self.getsockname(), self
         peer.is_established = True
         listener._backlog.append(peer)
@@ -211,7 +222,8 @@ class Socket(Pollable):
         if size <= 0:
             return 0
         assert self._peer is not None
-        world, segment = self._world, bytes(data[:size])
+        world = self._world
+        segment = bytes(data[:size])
         if self._peer.on_peer_send is not None:
             self._peer.on_peer_send(segment)
         may_split = (
@@ -238,7 +250,8 @@ class Socket(Pollable):
             self._peer.notify()
         return data
 
-    read, write = recv, send
+    read = recv
+    write = send
 
     @property
     def is_awaiting_retransmission(self) -> bool:
@@ -262,7 +275,8 @@ class Socket(Pollable):
 
     def _transmit(self) -> None:
         """Deliver the segments that are due, or schedule their retransmission."""
-        world, peer = self._world, self._peer
+        world = self._world
+        peer = self._peer
         if peer is None or not self._outbox or self._host_boot_count != self._host.boot_count:
             return
         outbound_rule, return_rule = self._firewall_rules()

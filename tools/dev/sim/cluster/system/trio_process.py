@@ -92,7 +92,8 @@ class TrioProcess(Process):
     def _step(self) -> None:
         self._next_step_at_s = -1.0
         pause_s = self._run_loop_generator.send(self._io_events)
-        self._next_step_at_s, self._io_events = None, ()
+        self._next_step_at_s = None
+        self._io_events = ()
         self.wake(self.local_time_s + (0 if self.changed_files else pause_s))
         self.world.on_step(self)
 
@@ -117,7 +118,8 @@ class TrioProcess(Process):
     def process_events(self, events: object) -> None:
         if not self.changed_files:
             return
-        changed, self.changed_files = self.changed_files, []
+        changed = self.changed_files
+        self.changed_files = []
         for file in changed:
             if file.waiting_tasks:
                 pending = file.pending_event_mask()
@@ -158,7 +160,8 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
     """The async interface of a simulated socket."""
 
     did_shutdown_SHUT_WR = False  # noqa: N815
-    type, family = socket.SOCK_STREAM, socket.AF_INET
+    type = socket.SOCK_STREAM
+    family = socket.AF_INET
 
     def __init__(self, inner: Socket) -> None:
         self._simulated_socket = inner

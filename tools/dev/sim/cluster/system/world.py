@@ -67,7 +67,8 @@ class World:
 
     def run(self, seconds: float, until: Callable[[], object] | None = None) -> bool:
         """Advance the time, and return True if `until`, checked after each event, stopped it."""
-        end, events = self.now + seconds, self._event_heap
+        end = self.now + seconds
+        events = self._event_heap
         while not (until and until()):
             if not events or events[0][0] > end:
                 self.now = end
@@ -114,7 +115,9 @@ class Host:
     """A machine, with an address, a clock and a disk."""
 
     def __init__(self, world: World, name: str, ip: str) -> None:
-        self.world, self.name, self.ip = world, name, ip
+        self.world = world
+        self.name = name
+        self.ip = ip
         self.rng = Random(f"{world.seed} {name}")
         self.disk = Disk(self.rng)
         self.is_powered_on = True
@@ -123,7 +126,8 @@ class Host:
         self.is_suspended = False
         #: Listening sockets by port.
         self.listeners: dict[int, Any] = {}
-        self.last_port, self.last_pid = 32768, 100
+        self.last_port = 32768
+        self.last_pid = 100
         #: The monotonic clock and the wall clock, relative to the time of the world.
         self.monotonic_offset_s = self.rng.uniform(100, 10_000)
         self.wall_clock_offset_s = 0.0
@@ -138,14 +142,16 @@ class Process:
     """A table of file descriptors and a local time."""
 
     def __init__(self, host: Host) -> None:
-        self.host, self.world = host, host.world
+        self.host = host
+        self.world = host.world
         host.last_pid += 1
         self.pid = host.last_pid
         self.local_time_s = host.world.now
         self.files: dict[int, Any] = {}
         #: Files that a task waits for, and whose state has changed since the last step.
         self.changed_files: list[Any] = []
-        self.is_alive, self.is_paused = True, False
+        self.is_alive = True
+        self.is_paused = False
         self.exit_code: int | None = None
         #: Whether the code that is running stands in for a background thread.
         self.is_in_background_thread = False
@@ -154,10 +160,10 @@ class Process:
 
     def now(self) -> float:
         """Return the local time, which advances with every call."""
-        time, world_time = self.local_time_s, self.world.now
-        self.local_time_s = time = (
-            time if time > world_time else world_time
-        ) + self._clock_read_cost_s
+        time = self.local_time_s
+        world_time = self.world.now
+        time = (time if time > world_time else world_time) + self._clock_read_cost_s
+        self.local_time_s = time
         return time
 
     def block(self, seconds: float) -> None:
@@ -200,7 +206,8 @@ class Process:
     def resume(self) -> None:
         """Continue after a pause, as SIGCONT does."""
         self.is_paused = False
-        postponed, self._calls_held_by_pause = self._calls_held_by_pause, []
+        postponed = self._calls_held_by_pause
+        self._calls_held_by_pause = []
         for function in postponed:
             self.run_in_process(function)
 
@@ -209,7 +216,9 @@ class Process:
 
     def kill(self) -> None:
         """Stop the process as `kill -9` does: no cleanup runs, and its files are closed."""
-        was_alive, self.is_alive, self.is_paused = self.is_alive, False, False
+        was_alive = self.is_alive
+        self.is_alive = False
+        self.is_paused = False
         for file in list(self.files.values()):
             file.close()
         if was_alive:

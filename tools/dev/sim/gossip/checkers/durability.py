@@ -21,8 +21,10 @@ class SaveBeforeSendChecker(Checker):
         """Check the packets, after any write of nodes.conf that the core requested."""
         if not outputs.packets_to_send:
             return
-        durable, seen = process.disk.synced_nodes_conf, None
-        myself, is_primary = durable.myself, process.myself.is_primary
+        durable = process.disk.synced_nodes_conf
+        seen = None
+        myself = durable.myself
+        is_primary = process.myself.is_primary
         shown_slots: bytes | None = None
         for send in outputs.packets_to_send:
             header = send.message.header

@@ -41,7 +41,8 @@ class MonotonicEpochChecker(Checker):
 
     def on_outputs(self, process: "Process", outputs: Outputs) -> None:
         """Check that a published epoch is never rolled back, even by a restart."""
-        epoch, index = process.core.state.current_epoch, process.index
+        epoch = process.core.state.current_epoch
+        index = process.index
         before = self.published_epochs.get(index, 0)
         if epoch < before:
             self.fail(f"{process.name} went back from epoch {before} to {epoch}")

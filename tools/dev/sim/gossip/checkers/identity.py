@@ -17,7 +17,8 @@ class SenderIdentityChecker(Checker):
     name: ClassVar[str] = "identity"
 
     def after_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
-        link, header = process.core.state.links.get(link_id), message.header
+        link = process.core.state.links.get(link_id)
+        header = message.header
         if link is None or link.node is None or header is None or link.node.in_handshake:
             return
         # A node drops its own messages, regardless of the link on which they arrive.

@@ -83,7 +83,8 @@ class SlotClaimChecker(Checker):
         """Check the process's view of a slot owner."""
         if node is process.myself:
             return
-        mask, not_claimed = node.slot_mask, process.core.state.unclaimed_slots
+        mask = node.slot_mask
+        not_claimed = process.core.state.unclaimed_slots
         if not_claimed:
             mask &= ~not_claimed
         pair = (node.config_epoch, mask)
