@@ -501,3 +501,9 @@ def test_cache_hits_and_misses_create_opentelemetry_spans(tmp_path: Path) -> Non
         for name in ("cache a:{id}", "cache b:{id}")
         for line in (f"query {name}", f"{name} False", f"{name} True")
     ]
+
+
+async def test_loader_can_request_the_same_key_from_another_cache() -> None:
+    async with Cache("memory:") as near, Cache("memory:") as far:
+        value = near.of("tiered:{id}")(far.of("tiered:{id}")(identity))
+        assert await value(1) == 1

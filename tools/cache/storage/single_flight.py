@@ -223,7 +223,8 @@ async def _release_after_recovery(store: Store, lease: Lease) -> None:
 class Loading:
     """Marks a `with` block as the load of a key, for `reject_recursive_load`."""
 
-    def __init__(self, key: bytes) -> None:
+    def __init__(self, cache_state: CacheState, key: bytes) -> None:
+        self.cache_state = cache_state
         #: None after the block, since the tasks that it has started still refer to this object.
         self.key: bytes | None = key
 
@@ -235,9 +236,9 @@ class Loading:
         _CURRENT_LOADS.reset(self._before)
 
 
-def reject_recursive_load(key: bytes) -> None:
+def reject_recursive_load(cache_state: CacheState, key: bytes) -> None:
     """Raise CacheError if a loader requests the value that it is currently loading."""
-    if any(load.key == key for load in _CURRENT_LOADS.get()):
+    if any(load.key == key and load.cache_state is cache_state for load in _CURRENT_LOADS.get()):
         raise CacheError(
             f"the loader of {key.decode()!r} requested its own key, which would deadlock"
         )
