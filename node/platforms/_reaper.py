@@ -26,21 +26,28 @@ _PR_SET_CHILD_SUBREAPER: Final = 36
 _SIGNAL_EXIT_CODE_BASE: Final = 128
 
 
-def start(args: Sequence[str], environment: Mapping[str, str]) -> "subprocess.Popen[bytes]":
-    """Start a command, and return its reaper. May raise OSError, like `Popen`."""
+def start(
+    args: Sequence[str], environment: Mapping[str, str], *, spared_script: str
+) -> "subprocess.Popen[bytes]":
+    """Start a command, and return its reaper. May raise OSError, like `Popen`.
+
+    spared_script: a shell that runs this script isn't killed, because it cleans up after a killed
+        process and then exits.
+    """
     reader, writer = os.pipe()
     with open(reader, "rb") as errors:
         with open(writer, "wb"):
             os.set_inheritable(writer, True)
             program = [sys.executable, "-I", "-S", __file__, str(os.getpid()), str(writer)]
-            reaper = subprocess.Popen([*program, *args], env=environment, close_fds=False)
+            command = [*program, spared_script, *args]
+            reaper = subprocess.Popen(command, env=environment, close_fds=False)
         if error_number := int(errors.read() or 0):
             reaper.wait()
             raise OSError(error_number, os.strerror(error_number), args[0])
     return reaper
 
 
-def _main(parent_pid: int, error_descriptor: int, args: Sequence[str]) -> int:
+def _main(parent_pid: int, error_descriptor: int, spared_script: str, args: Sequence[str]) -> int:
     """Return the command's exit code as a shell would. An errno is written to the descriptor."""
     original_mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     import ctypes
@@ -63,7 +70,7 @@ def _main(parent_pid: int, error_descriptor: int, args: Sequence[str]) -> int:
     try:
         command.returncode = _supervise(command.pid, parent_pid)
     finally:
-        _kill_descendants()
+        _kill_descendants(spared_script)
     code = command.returncode
     return _SIGNAL_EXIT_CODE_BASE - code if code < 0 else code
 
@@ -84,22 +91,27 @@ def _supervise(command_pid: int, parent_pid: int) -> int:
     return -signal.SIGKILL
 
 
-def _kill_descendants() -> None:
+def _kill_descendants(spared_script: str) -> None:
     """Kill one generation after the other: the children of a killed child become ours."""
-    while killed := [pid for pid in _child_pids() if _kill(pid)]:
+    while killed := [pid for pid in _child_pids(spared_script) if _kill(pid)]:
         for pid in killed:
             os.waitpid(pid, 0)
 
 
-def _child_pids() -> list[int]:
+def _child_pids(spared_script: str) -> list[int]:
     pids = []
     for name in filter(str.isdigit, os.listdir("/proc")):
         # The process may have exited in the meantime.
         with contextlib.suppress(OSError):
             fields = Path("/proc", name, "stat").read_bytes().rpartition(b")")[2].split()
-            if int(fields[1]) == os.getpid():
+            if int(fields[1]) == os.getpid() and not _runs_script(name, spared_script):
                 pids.append(int(name))
     return pids
+
+
+def _runs_script(pid: str, script: str) -> bool:
+    args = Path("/proc", pid, "cmdline").read_bytes().split(b"\0")
+    return args[1:3] == [b"-c", os.fsencode(script)]
 
 
 def _kill(pid: int) -> bool:
@@ -112,4 +124,4 @@ def _kill(pid: int) -> bool:
 
 
 if __name__ == "__main__":
-    sys.exit(_main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3:]))
+    sys.exit(_main(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], sys.argv[4:]))

@@ -155,7 +155,7 @@ def run_in_foreground(
     if sys.platform == "linux" and USES_LINUX_FEATURES and kills_descendants:
         from . import _reaper
 
-        child = _reaper.start(args, environment)
+        child = _reaper.start(args, environment, spared_script=children.REMOVE_DIRECTORY_SCRIPT)
     else:
         child = children.start(
             resolve_command_for_popen(args),

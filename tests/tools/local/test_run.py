@@ -238,3 +238,20 @@ def test_sigkill_leaves_no_process_or_file_of_a_cluster_run(victim: str, tmp_pat
         os.kill({"command": command.pid, "run": run.pid, "group": -run.pid}[victim], signal.SIGKILL)
         wait_for(lambda: not any(children.is_alive(each.pid) for each in processes))
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+@pytest.mark.skipif(not USES_LINUX_FEATURES, reason="needs a subreaper")
+def test_run_leaves_no_file_of_a_cluster_that_its_command_has_started(tmp_path: Path) -> None:
+    code = f"""
+import subprocess
+inner = [*{RUN_COMMAND}, *{SMALL_CLUSTER}, "--", "sh", "-c", "echo ready; sleep 600"]
+nested = subprocess.Popen(inner, stdout=subprocess.PIPE)
+nested.stdout.readline()
+"""
+    with running_command(tmp_path, SMALL_CLUSTER, code) as (command, _):
+        assert len(list(tmp_path.iterdir())) == 2
+        processes = command.children(recursive=True)
+    wait_for(lambda: not any(children.is_alive(each.pid) for each in processes))
+    assert not list(tmp_path.iterdir())
