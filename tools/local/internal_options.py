@@ -22,6 +22,8 @@ class InternalOptions:
     uses_test_presets: bool = True
     #: The node timeout if none is requested. It is increased on a busy machine.
     default_node_timeout_ms: int = 1000
+    #: After a start, or a reset that restarts the nodes, wait until they vote in a fast failover.
+    waits_for_fast_failover: bool = False
     #: Called during startup with the view of each polled node and the total number of nodes.
     on_startup_poll: Callable[[NodeView, int], None] | None = None
 

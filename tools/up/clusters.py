@@ -22,6 +22,7 @@ def configure_cluster(
     directives: Mapping[str, str],
     *,
     relays_clients: bool,
+    waits_for_fast_failover: bool = False,
     on_startup_poll: Callable[[NodeView, int], None] | None = None,
     **arguments: Any,
 ) -> LocalCluster:
@@ -38,6 +39,7 @@ def configure_cluster(
             clients_bypass_relay=not relays_clients,
             reports_gossip_events=True,
             default_node_timeout_ms=node_timeout_for(node_count(options)),
+            waits_for_fast_failover=waits_for_fast_failover,
             on_startup_poll=on_startup_poll,
         ),
         **arguments,

@@ -105,7 +105,12 @@ def _suite_cluster(
     reject_port_in_use(options.port or 0)
     raise_open_file_limit()
     cluster = configure_cluster(
-        options, directives, relays_clients=True, port=options.port or None, like_redis=True
+        options,
+        directives,
+        relays_clients=True,
+        waits_for_fast_failover=directives.get("cluster-fast-failover", "").lower() == "yes",
+        port=options.port or None,
+        like_redis=True,
     )
     with contextlib.closing(cluster.start()):
         # With a state directory of its own, the command finds no other cluster, nobody else finds

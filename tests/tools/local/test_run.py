@@ -9,11 +9,12 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
 import psutil
 import pytest
 
+from clustrio.node.client.nodes import parse_info_fields
 from clustrio.node.platforms import USES_LINUX_FEATURES, children
 from clustrio.tools.__main__ import main
 from clustrio.tools.common.wire import LocalConnection
@@ -255,3 +256,21 @@ nested.stdout.readline()
         processes = command.children(recursive=True)
     wait_for(lambda: not any(children.is_alive(each.pid) for each in processes))
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+def test_new_nodes_are_ready_for_a_fast_failover_when_the_command_gets_them(tmp_path: Path) -> None:
+    options = [*SMALL_CLUSTER, "--node-timeout", "2000", "--set", "cluster-fast-failover=yes"]
+    with running_command(tmp_path, options) as (_, environment):
+        port = int(environment["REDIS_URL"].rpartition(":")[2])
+
+        def uptime_s() -> int:
+            with closing(LocalConnection(port)) as node:
+                info = cast("bytes", node.call("INFO", "server"))
+            return int(parse_info_fields(info.decode())["uptime_in_seconds"])
+
+        # A new node doesn't vote in a fast failover for one node timeout.
+        assert uptime_s() > 2
+        assert clustrio(environment, "kill 1").code == 0
+        assert clustrio(environment, "heal --reset").code == 0
+        assert uptime_s() > 2
