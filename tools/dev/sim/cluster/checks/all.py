@@ -107,12 +107,14 @@ class InvariantChecks:
             self.slot_owner_checks.on_exit(node)
 
     def _inspect_periodically(self) -> SimCoroutine[None]:
+        interval_s = 0.2 * self._settings.node_timeout_s**0.5
         for number in count():
             self.check_all_nodes()
+            self.availability.expire_early_successors(self._cluster.now + interval_s)
             for node in self._cluster.nodes if number % _INSPECTIONS_PER_AOF_CHECK == 0 else ():
                 if node.is_up and node.is_loaded:
                     self.ledger.check_aof(node)
-            yield 0.2 * self._settings.node_timeout_s**0.5
+            yield interval_s
 
     def check_all_nodes(self) -> None:
         """Compare the memory of all nodes with the ledger."""
