@@ -463,3 +463,35 @@ def test_restarted_replica_without_an_address_for_its_primary_is_not_taken_for_a
     assert cluster.run_until(lambda: replica.is_loaded, 1)
     assert replica.primary is None
     assert not replica.is_primary
+
+
+@pytest.mark.parametrize("has_primary_lost_its_data", [True, False])
+def test_empty_replica_may_only_replace_a_primary_that_has_lost_its_data_too(
+    simulate: SimulatedClusterFactory, has_primary_lost_its_data: bool
+) -> None:
+    cluster = simulate.classic(1, 0, 0, appendonly="no", save="3600 1", repl_diskless_sync_delay=0)
+    primary, replica = shard_of(cluster, "{b}")
+    settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
+    ledger = InvariantChecks(cluster, settings).ledger
+    checks = PromotionChecks(cluster, settings, ledger, ViolationReporter(cluster))
+    # The replica's snapshot has no keys, but its history outranks a primary without files.
+    assert primary.call("SET", "{b}key", "deleted") == b"OK"
+    assert primary.call("DEL", "{b}key") == 1
+    cluster.run(0.1)
+    assert replica.call("SAVE") == b"OK"
+    replica.kill()
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    ledger.add(b"<00001>", "{b}key", primary, None)
+    if has_primary_lost_its_data:
+        primary.kill()
+        primary.start()
+    replica.start()
+    if has_primary_lost_its_data:
+        assert cluster.run(5, lambda: replica.is_loaded and replica.is_primary)
+    else:
+        assert cluster.run(1, lambda: replica.is_loaded)
+    election = Promotion(
+        primary.node_id, is_takeover=False, is_forced=False, is_planned=False, started_at_s=0
+    )
+    checks.check_promoted_replica(replica, "{b}", {b"<00001>"}, election, is_disk_gone=False)
+    assert bool(cluster.log_lines_containing("without any data")) != has_primary_lost_its_data

@@ -197,7 +197,7 @@ class PromotionChecks:
         is_empty = not stored_writes.tokens_in_memory(node, tag)
         if missing and promotion.is_takeover:
             self._check_takeover(node, tag, missing, is_disk_gone)
-        elif missing and is_empty and not self._has_shard_data(node):
+        elif missing and is_empty and self._is_avoidably_empty(node, tag, promotion):
             text = f"{node} was elected without any data of its shard, such as"
             self._reporter.fail_job(
                 "promotion", f"{text} {self._ledger.describe_oldest_write(missing)}"
@@ -211,8 +211,14 @@ class PromotionChecks:
     def _has_synced(self, node: Node) -> bool:
         return (node.process, node.gossip_state.myself.shard_id) in self._synced_process_shard_pairs
 
-    def _has_shard_data(self, node: Node) -> bool:
-        return self._has_synced(node) or node.server_state_machine.keyspace.key_count() > 0
+    def _is_avoidably_empty(self, node: Node, tag: str, promotion: Promotion) -> bool:
+        """Return whether a node without any data has replaced a primary that may have some."""
+        if self._has_synced(node) or node.server_state_machine.keyspace.key_count():
+            return False
+        former = self._cluster.node_with_id(promotion.former_primary_id)
+        if former is None or not former.gossip_state.myself.requests_replacement:
+            return True
+        return bool(stored_writes.tokens_in_memory(former, tag))
 
     def promotable_writes(self, replica: Node, tag: str) -> set[bytes]:
         """Return a replica's writes, unless it has loaded them although it has no persistence.
