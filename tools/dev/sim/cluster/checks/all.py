@@ -181,6 +181,9 @@ class InvariantChecks:
 
         Its slot may have moved since. As in Redis, a replica may return nil until it has synced.
         """
+        owners = self.slot_owner_checks
+        if owners is not None and owners.follows_restarted_owner(node, stored_writes.tag_of(key)):
+            return
         is_synced = node.server_state_machine.replication.is_synced
         if is_synced and not value and self.writes_request_must_see(key, sent_s):
             self.violation_reporter.fail_job("replica read", f"{node} reported {key} as missing")

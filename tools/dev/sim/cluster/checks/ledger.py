@@ -246,10 +246,12 @@ class WriteLedger:
             self.writes_seen_since_load[node, tag] |= held
             if TRACKED_SLOTS[tag] in node.server_state_machine.keyspace.discarded_slots:
                 held = set()
-            if self._settings.kind is not ClusterKind.DURABLE and (
-                dropped := self._writes_at_last_inspection[node, tag] - held
-            ):
+            dropped = self._writes_at_last_inspection[node, tag] - held
+            if dropped and self._settings.kind is not ClusterKind.DURABLE:
                 self._check_last_copy_not_erased(node, tag, dropped)
+            # If they return, the AOF needs as much time for them as for new writes.
+            for _, earlier in self._writes_at_past_aof_checks[node.process] if dropped else ():
+                earlier.difference_update(dropped)
             self._writes_at_last_inspection[node, tag] = held
 
     def _check_last_copy_not_erased(self, node: Node, tag: str, dropped: set[bytes]) -> None:

@@ -207,6 +207,18 @@ class SlotOwnerChecks:
         owner = self._owners[slot]
         return owner.node if owner.process.is_alive and _has_slot(owner.node, slot) else None
 
+    def follows_restarted_owner(self, replica: Node, tag: str) -> bool:
+        """Return whether a replica's primary may have lost writes in a restart.
+
+        The ledger only permits that loss once the primary serves, but the replica may sync earlier.
+        """
+        owner = self._owners[TRACKED_SLOTS[tag]]
+        return (
+            replica.gossip_state.myself.replica_of == owner.node_id
+            and owner.node.process is not owner.process
+            and owner.exit_loss_cause is not None
+        )
+
     def _check_shares(self, node: Node, slot: int) -> None:
         for tag, share in self._shares_of(slot).items():
             if tag not in self._open_slots:
