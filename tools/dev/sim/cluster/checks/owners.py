@@ -208,10 +208,7 @@ class SlotOwnerChecks:
         return owner.node if owner.process.is_alive and _has_slot(owner.node, slot) else None
 
     def follows_restarted_owner(self, replica: Node, tag: str) -> bool:
-        """Return whether a replica's primary may have lost writes in a restart.
-
-        The ledger only permits that loss once the primary serves, but the replica may sync earlier.
-        """
+        """Return whether a replica's primary may have lost writes, and hasn't served since."""
         owner = self._owners[TRACKED_SLOTS[tag]]
         return (
             replica.gossip_state.myself.replica_of == owner.node_id

@@ -1,0 +1,88 @@
+"""The checks don't blame a replica for keys that its primary has lost or moved."""
+
+import pytest
+
+from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
+from clustrio.tools.dev.sim.cluster.checks.promotions import Promotion, PromotionChecks
+from clustrio.tools.dev.sim.cluster.checks.report import ViolationReporter
+from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
+
+from .conftest import SimulatedClusterFactory
+from .steps import migrate, shard_of, start_checks
+
+
+@pytest.mark.parametrize("has_primary_lost_its_data", [True, False])
+def test_empty_replica_may_only_replace_a_primary_that_has_lost_its_data_too(
+    simulate: SimulatedClusterFactory, has_primary_lost_its_data: bool
+) -> None:
+    cluster = simulate.classic(1, 0, 0, appendonly="no", save="3600 1", repl_diskless_sync_delay=0)
+    primary, replica = shard_of(cluster, "{b}")
+    settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
+    ledger = InvariantChecks(cluster, settings).ledger
+    checks = PromotionChecks(cluster, settings, ledger, ViolationReporter(cluster))
+    # The replica's snapshot has no keys, but its history outranks a primary without files.
+    assert primary.call("SET", "{b}key", "deleted") == b"OK"
+    assert primary.call("DEL", "{b}key") == 1
+    cluster.run(0.1)
+    assert replica.call("SAVE") == b"OK"
+    replica.kill()
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    ledger.add(b"<00001>", "{b}key", primary, None)
+    if has_primary_lost_its_data:
+        primary.kill()
+        primary.start()
+    replica.start()
+    if has_primary_lost_its_data:
+        assert cluster.run(5, lambda: replica.is_loaded and replica.is_primary)
+    else:
+        assert cluster.run(1, lambda: replica.is_loaded)
+    election = Promotion(
+        primary.node_id, is_takeover=False, is_forced=False, is_planned=False, started_at_s=0
+    )
+    checks.check_promoted_replica(replica, "{b}", {b"<00001>"}, election, is_disk_gone=False)
+    assert bool(cluster.log_lines_containing("without any data")) != has_primary_lost_its_data
+
+
+def test_aof_gets_time_to_sync_a_slot_that_returns_after_a_lagging_replica_has_deleted_it(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, appendonly="yes", repl_diskless_sync_delay=0)
+    primary, other, _, replica = cluster.nodes
+    ledger = InvariantChecks(cluster, settings_from_seed(0, (), (), ClusterKind.CLASSIC)).ledger
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    ledger.add(b"<00001>", "{b}key", primary, None)
+    cluster.run(2.5)
+    ledger.check_writes_in_memory(replica)
+    ledger.check_aof(replica)
+    # If the replica lags, the primary's report of the deletion comes too early to have an effect.
+    cluster.event_observers.clear()
+    cluster.run(2)
+    migrate(primary, other)
+    assert cluster.run_until(lambda: not replica.string_values(), 3)
+    ledger.check_writes_in_memory(replica)
+    replica.call("BGREWRITEAOF")
+    cluster.run(0.5)
+    migrate(other, primary)
+    assert cluster.run(1, replica.string_values)
+    ledger.check_writes_in_memory(replica)
+    ledger.check_aof(replica)
+    assert not cluster.log_lines_containing("hasn't")
+
+
+@pytest.mark.parametrize("has_primary_restarted", [True, False])
+def test_replica_may_only_miss_a_key_that_its_primary_has_lost_in_a_restart(
+    simulate: SimulatedClusterFactory, has_primary_restarted: bool
+) -> None:
+    cluster = simulate.classic(1, 0, 0, appendonly="no", repl_diskless_sync_delay=0)
+    primary, replica = shard_of(cluster, "{b}")
+    checks = start_checks(cluster)
+    assert checks.slot_owner_checks is not None
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    checks.ledger.add(b"<00001>", "{b}key", primary, None)
+    if has_primary_restarted:
+        primary.kill()
+        checks.on_exit(primary)
+        primary.start()
+    cluster.run(0.01)
+    checks.on_replica_read(replica, "{b}key", b"", cluster.now)
+    assert bool(cluster.log_lines_containing("as missing")) != has_primary_restarted
