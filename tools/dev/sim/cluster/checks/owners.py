@@ -210,11 +210,8 @@ class SlotOwnerChecks:
     def follows_restarted_owner(self, replica: Node, tag: str) -> bool:
         """Return whether a replica's primary may have lost writes, and hasn't served since."""
         owner = self._owners[TRACKED_SLOTS[tag]]
-        return (
-            replica.gossip_state.myself.replica_of == owner.node_id
-            and owner.node.process is not owner.process
-            and owner.exit_loss_cause is not None
-        )
+        is_lossy = owner.exit_loss_cause is not None and owner.node.process is not owner.process
+        return is_lossy and replica.gossip_state.myself.replica_of == owner.node_id
 
     def _check_shares(self, node: Node, slot: int) -> None:
         for tag, share in self._shares_of(slot).items():
