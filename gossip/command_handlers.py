@@ -61,7 +61,7 @@ def _replicate(turn: GossipTurn, request: commands.Replicate) -> commands.Comman
     if request.node_id is None:
         return _replicate_no_one(turn)
     state = turn.state
-    myself = turn.state.myself
+    myself = state.myself
     node = state.find_member(request.node_id)
     if node is None:
         return unknown_node_error(request.node_id)
@@ -100,7 +100,7 @@ def _stop_following_primary(turn: GossipTurn) -> None:
 
 def _reset(turn: GossipTurn, request: commands.Reset) -> commands.CommandResult:
     state = turn.state
-    myself = turn.state.myself
+    myself = state.myself
     if myself.is_primary and turn.local_data.total_key_count():
         return commands.Refused("CLUSTER RESET can't be called with master nodes containing keys")
     _stop_following_primary(turn)
@@ -132,7 +132,7 @@ def _bump_epoch(turn: GossipTurn, request: commands.BumpEpoch) -> commands.Comma
 
 def _set_config_epoch(turn: GossipTurn, request: commands.SetConfigEpoch) -> commands.CommandResult:
     state = turn.state
-    myself = turn.state.myself
+    myself = state.myself
     if request.epoch < 0:
         return commands.Refused(f"Invalid config epoch specified: {request.epoch}")
     if request.epoch > epochs.MAX_EPOCH_INCREASE:

@@ -241,7 +241,12 @@ def format_cluster_info(
     state = core.state
     counts = {"ok": 0, "pfail": 0, "fail": 0}
     for owner in state.slot_owners.values():
-        kind = "ok" if not owner.flags & FAILING_FLAGS else "fail" if owner.is_failed else "pfail"
+        if not owner.flags & FAILING_FLAGS:
+            kind = "ok"
+        elif owner.is_failed:
+            kind = "fail"
+        else:
+            kind = "pfail"
         counts[kind] += owner.slot_mask.bit_count()
     shown = state.shard_primary(state.myself) or state.myself
     fields: dict[str, int | str] = {

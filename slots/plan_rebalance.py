@@ -131,7 +131,8 @@ def _move_surplus_to_deficit(
     moves: list[SlotMove] = []
     low, high = 0, len(ordered) - 1
     while low < high and len(transfers) < limit:
-        target, source = ordered[low], ordered[high]
+        target = ordered[low]
+        source = ordered[high]
         count = min(-target.surplus_slots, source.surplus_slots)
         if count > 0:
             picked = pick_slots_proportionally([Primary(source.node_id, source.slots)], count)

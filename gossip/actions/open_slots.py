@@ -51,8 +51,8 @@ def stop_migrating(turn: GossipTurn, *, leaves_shard: bool) -> None:
 def inherit_open_slots(turn: GossipTurn) -> None:
     """Continue the former primary's slot migrations after this replica is promoted."""
     state = turn.state
-    myself = turn.state.myself
-    record = turn.state.slot_record
+    myself = state.myself
+    record = state.slot_record
     # A predecessor that withheld a slot never claimed it. Our table has no owner for that slot, or
     # still has an earlier primary of this shard.
     others = (node for node in state.slot_owners.values() if node.shard_id != myself.shard_id)

@@ -78,7 +78,7 @@ def rejoin_delay_ms(config: Config) -> int:
 def request_promises(turn: GossipTurn) -> None:
     """Request a promise from each voter that hasn't made one. Called until we serve."""
     state = turn.state
-    request = turn.state.elections.promise_request
+    request = state.elections.promise_request
     now = turn.now
     if not state.is_voter(state.myself):
         return
@@ -88,7 +88,8 @@ def request_promises(turn: GossipTurn) -> None:
             request.last_id = 0
             for node in state.nodes.values():
                 node.promise_id_granted_to_us = 0
-        request.pending_id = request.last_id = request.last_id + 1
+        request.last_id += 1
+        request.pending_id = request.last_id
     elif now - request.requested_at < REQUEST_RETRY_MS:
         return
     request.requested_at = now
@@ -116,7 +117,7 @@ def on_promise_reply(turn: GossipTurn, voter: Node, header: Header) -> None:
 def has_majority_of_promises(turn: GossipTurn) -> bool:
     """Return whether a majority has promised, and the epoch hasn't changed since."""
     state = turn.state
-    request = turn.state.elections.promise_request
+    request = state.elections.promise_request
     if not request.pending_id or state.current_epoch != request.epoch:
         return False
     promised = sum(

@@ -111,7 +111,7 @@ def _is_request_outdated(turn: GossipTurn, election: Election) -> bool:
     This replica may have been applying the last writes, or have claimed slots that had just moved.
     """
     state = turn.state
-    primary = turn.state.primary_of(turn.state.myself)
+    primary = state.primary_of(state.myself)
     has_advanced = turn.local_data.replication_offset() > election.requested_at_offset
     return (has_advanced and primary is not None and primary.is_fast_failure) or any(
         owner.slot_mask & election.requested_slots

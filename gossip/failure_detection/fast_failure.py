@@ -113,7 +113,7 @@ def reaches_majority_without(turn: GossipTurn, node: Node) -> bool:
 def may_be_replaced_unnoticed(turn: GossipTurn) -> bool:
     """Return whether the voters that refuse this primary could elect its replica unnoticed."""
     state = turn.state
-    myself = turn.state.myself
+    myself = state.myself
     if not myself.slot_mask or turn.config.prefers_restart_to_failover:
         return False
     return sum(voter.is_unreachable for voter in state.voters.values()) >= state.quorum and any(

@@ -56,7 +56,7 @@ UNUSUAL_NODE_FLAGS: Final = (
 def on_tick(turn: GossipTurn) -> None:
     """Update the schedule, and send the pings that are due."""
     state = turn.state
-    heartbeats = turn.state.heartbeats
+    heartbeats = state.heartbeats
     if state.is_large_cluster and turn.is_due(heartbeats.next_round_at):
         _ping_a_random_node(turn)
         _ping_overdue_nodes(turn)
@@ -73,7 +73,7 @@ def _schedule_pings(turn: GossipTurn) -> None:
     """Give each linked member its ping interval (step 2)."""
     state = turn.state
     config = turn.config
-    myself = turn.state.myself
+    myself = state.myself
     voters = state.voters
     frequent_ms = max(TICK_MS, ping_interval_ms(turn))
     rare_ms = max(TICK_MS, config.ping_interval_ms or config.node_timeout_ms // 2)
@@ -224,7 +224,7 @@ def _reconnect_if_silent(turn: GossipTurn, node: Node) -> None:
 def _ping_a_random_node(turn: GossipTurn) -> None:
     """Once per second, pick five members, and ping the one with the oldest reply, as in Redis."""
     heartbeats = turn.state.heartbeats
-    nodes = turn.state.heartbeats.gossip_order
+    nodes = heartbeats.gossip_order
     if heartbeats.next_round_at < heartbeats.next_random_ping_at:
         return
     heartbeats.next_random_ping_at = heartbeats.next_round_at + RANDOM_PING_INTERVAL_MS
@@ -245,7 +245,7 @@ def _ping_overdue_nodes(turn: GossipTurn) -> None:
     If all nodes checked all members at once, gossip couldn't save any pings (see `liveness`).
     """
     state = turn.state
-    heartbeats = turn.state.heartbeats
+    heartbeats = state.heartbeats
     interval_ms = ping_interval_ms(turn)
     period_ms = max(TICK_MS, interval_ms // MEMBER_CHECKS_PER_PING_INTERVAL)
     round_count = -(-period_ms // _ROUND_MAX_MS)

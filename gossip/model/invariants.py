@@ -99,7 +99,7 @@ def _find_link_tracking_violation(state: ClusterState, node: Node) -> str | None
 def check_cheap(state: ClusterState) -> None:
     """Check the invariants that are cheap enough for every step in production."""
     myself = state.myself
-    flags = state.myself.flags
+    flags = myself.flags
     if state.nodes.get(myself.node_id) is not myself:
         raise BrokenInvariant("this node is missing from its node table")
     if myself.config_epoch > state.current_epoch:

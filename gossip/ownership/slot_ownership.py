@@ -38,7 +38,7 @@ def reserve_epoch(turn: GossipTurn, request: commands.ReserveEpoch) -> commands.
 def claim_slots(turn: GossipTurn, request: commands.ClaimSlots) -> commands.CommandResult:
     """Take slots with a new config epoch. Refuse until a majority has reserved that epoch."""
     state = turn.state
-    record = turn.state.slot_record
+    record = state.slot_record
     grant = epoch_reservations.try_reserve_greatest_epoch(turn, request.above_epoch)
     if isinstance(grant, commands.Refused):
         return grant
@@ -56,7 +56,7 @@ def claim_slots(turn: GossipTurn, request: commands.ClaimSlots) -> commands.Comm
 def give_slots(turn: GossipTurn, request: commands.GiveSlots) -> commands.CommandResult:
     """End a release, because another shard has the slots."""
     state = turn.state
-    myself = turn.state.myself
+    myself = state.myself
     node = state.find_member(request.target_id)
     if node is None or not node.is_primary:
         return commands.Refused(f"Node {request.target_id} is not known as a primary")

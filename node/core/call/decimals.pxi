@@ -94,7 +94,9 @@ cdef bint read_double(Slice arg, double *number) except -1:
 cdef int64_t read_plain_timeout_ms(Slice text) noexcept:
     """Convert seconds such as 5 or 0.25, as `timeouts.py` does. Return -1 for unusual input."""
     cdef char digits[DECIMAL_LENGTH_MAX]
-    cdef long double significand = 0, power = 1, milliseconds
+    cdef long double significand = 0
+    cdef long double power = 1
+    cdef long double milliseconds
     cdef int64_t whole_ms
     cdef bint has_point = False
     cdef size_t index

@@ -76,9 +76,9 @@ cdef class HeldReplies:
     def __init__(self, guard):
         self.guard = guard
         self.passes = []
-        # Treat all existing data as written by the first pass, whose number is 2.
         self.newest = 1
         self.last_released_pass = 1
+        # Treat all existing data as written by the first pass, whose number is 2.
         self.all_keys_pass = 2
 
     @property
@@ -132,7 +132,7 @@ cdef class HeldReplies:
         while offset + 8 < key.size:
             memcpy(&word64, key.at + offset, 8)
             hash = rotate_left((hash ^ word64) * HASH_MULTIPLIER, 29)
-            offset = offset + 8
+            offset += 8
         if key.size >= 8:
             memcpy(&word64, key.at + key.size - 8, 8)
         else:

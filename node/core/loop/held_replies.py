@@ -38,11 +38,13 @@ class HeldReplies:
         #: The passes with writes that haven't been released: each one's end offset, and the replies
         #: waiting for it.
         self._unreleased_passes: deque[tuple[int, list[tuple[Any, bytes]]]] = deque()
-        #: The numbers of the last pass with writes, and of the last released pass.
+        #: The number of the last pass with writes.
         self._last_pass_with_writes = 0
+        #: The number of the last released pass.
         self._last_released_pass = 0
-        #: The replication offset after the last pass, and the offset up to which writes are safe.
+        #: The replication offset after the last pass.
         self.last_pass_end_offset = 0
+        #: The offset up to which writes are safe.
         self._safe_offset = 0
 
     @property

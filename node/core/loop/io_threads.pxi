@@ -272,7 +272,8 @@ cdef class IoThreads:
         if not count:
             return 0
         pthread_mutex_lock(&self.turn.lock)
-        self.turn.busy = self.turn.active_threads = active_threads
+        self.turn.busy = active_threads
+        self.turn.active_threads = active_threads
         for index in range(active_threads):
             self.workers[index].is_busy = True
         pthread_mutex_unlock(&self.turn.lock)

@@ -214,7 +214,7 @@ class AdaptivePolicy:
             self._ghosts.uint32s[worst] = _pack_ghost_entry((identity & 0xFFFFFF) % 4095 + 1, stamp)
         if evicted_bytes:
             self._last_eviction_tick = self.clock_ticks
-            self._evictions_since_ranking = self._evictions_since_ranking + 1
+            self._evictions_since_ranking += 1
             self.has_evicted = True
             self._advance_clock_by_bytes(evicted_bytes)
             is_due = self.clock_ticks - self._last_rank_update_tick >= _HIT_COUNTING_WINDOW_TICKS
@@ -280,7 +280,7 @@ class AdaptivePolicy:
             self._exposure_by_cell.floats[cell] *= 0.99
         self._last_rank_update_tick = self.clock_ticks
         self._evictions_since_ranking = 0
-        self.rank_version = self.rank_version + 1
+        self.rank_version += 1
 
     def _compute_hit_rates(self, row: int, average_rates: NumberArray) -> None:
         """Compute the expected hit rate for each age group of one use count.

@@ -233,8 +233,10 @@ cdef uint64_t siphash64(const char *key, size_t size, const uint64_t *secret) no
     cdef uint64_t v[4]
     cdef uint64_t word64
     cdef uint64_t last = <uint64_t>size << 56
-    v[0], v[1] = secret[0] ^ 0x736F6D6570736575u, secret[1] ^ 0x646F72616E646F6Du
-    v[2], v[3] = secret[0] ^ 0x6C7967656E657261u, secret[1] ^ 0x7465646279746573u
+    v[0] = secret[0] ^ 0x736F6D6570736575u
+    v[1] = secret[1] ^ 0x646F72616E646F6Du
+    v[2] = secret[0] ^ 0x6C7967656E657261u
+    v[3] = secret[1] ^ 0x7465646279746573u
     while size >= 8:
         memcpy(&word64, key, 8)
         v[3] ^= word64

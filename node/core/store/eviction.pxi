@@ -276,7 +276,8 @@ cdef class AccessStats(Table):
                 if entry_ref.slot == SLOT_COUNT:
                     entry_ref.slot = self.next_visible_slot(0)
                 walk = walk_from(&self.slots[entry_ref.slot], 0)
-        entry_ref.hash, entry_ref.index = <uint32_t>(table_word >> HASH_SHIFT), walk.index - 1u
+        entry_ref.hash = <uint32_t>(table_word >> HASH_SHIFT)
+        entry_ref.index = walk.index - 1u
 
     cdef void _add_candidate(self, EntryRef *entry_ref, uint64_t rank) noexcept:
         """Add a candidate to the pool, which is sorted with the best candidate last."""

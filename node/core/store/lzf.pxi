@@ -18,7 +18,12 @@ cdef Py_ssize_t lzf_decompress_into(
     cdef size_t length, distance, size
     while at < end:
         length = at[0] >> 5
-        size = at[0] + 2 if length == 0 else 3 if length == 7 else 2
+        if length == 0:
+            size = at[0] + 2
+        elif length == 7:
+            size = 3
+        else:
+            size = 2
         if size > <size_t>(end - at):
             break
         if length == 0:

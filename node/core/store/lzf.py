@@ -27,7 +27,12 @@ def lzf_decompress(data: bytes, max_bytes: int, window: bytes) -> tuple[bytes, i
     while at < len(data):
         first = data[at]
         length = first >> 5
-        end = at + (first + 2 if length == 0 else 3 if length == 7 else 2)
+        if length == 0:
+            end = at + first + 2
+        elif length == 7:
+            end = at + 3
+        else:
+            end = at + 2
         if end > len(data):
             break
         if length == 0:
@@ -74,7 +79,7 @@ def lzf_compress(text: bytes) -> bytes:
             if length < 9
             else (224 | high_byte, length - 9, low_byte)
         )
-        at = at + length
+        at += length
         done = at
         # Indexing the end of each match makes JSON about 10% smaller.
         for recent in range(at - 2, min(at, len(text) - 2)):

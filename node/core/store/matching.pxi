@@ -53,13 +53,13 @@ cdef bint matches_glob_table(Slice table, Slice text) noexcept:
             after_star = row
             star_end = index
         elif row < end and row[<uint8_t>text.at[index]]:
-            row = row + 256
-            index = index + 1
+            row += 256
+            index += 1
         elif after_star == NULL or after_star == end:
             return after_star == end
         else:
             row = after_star
-            star_end = star_end + 1
+            star_end += 1
             index = star_end
     return row == end or (row + 256 == end and row[0] == c"*")
 

@@ -54,9 +54,11 @@ class ReuseSample:
         self._last_position = 0
         self._smallest_cache_bytes = 0.0
         self._misses_by_cache_size = NumberArray(8 * _SIMULATED_CACHE_SIZE_COUNT)
-        self._key_hashes = self._sizes = self._size_fenwick_tree = self._position_by_key_hash = (
-            NumberArray(0)
-        )
+        empty = NumberArray(0)
+        self._key_hashes = empty
+        self._sizes = empty
+        self._size_fenwick_tree = empty
+        self._position_by_key_hash = empty
 
     def fit_sampling_rate(self, memory_bytes: float, key_bytes: float, span_bytes: float) -> None:
         """Set the memory size, and adjust the sampling rate to cover about `span_bytes`."""

@@ -109,8 +109,8 @@ cdef Collection collection_from_listpack(int type_number, bytes listpack, Encodi
         size = validated_element_size(elements.at + offset, elements.at + elements.size)
         if not size:
             return None
-        offset = offset + size
-        count = count + 1
+        offset += size
+        count += 1
     if not count or not has_element_count(listpack, count):
         return None
     if type_number == TYPE_SET_LISTPACK:
@@ -247,11 +247,16 @@ cdef int add_small_collection(
 
 
 cdef bytes intset_of(SetValue value, Buffer *body):
-    # The set itself stays wide after its large members have been removed.
     cdef int64_t index
+    # The set itself stays wide after its large members have been removed.
     cdef int64_t number = max(~value._number_at(0), value._number_at(value.size - 1))
     cdef uint32_t header[2]
-    header[0] = 2 if number <= 0x7FFF else 4 if number <= 0x7FFFFFFF else 8
+    if number <= 0x7FFF:
+        header[0] = 2
+    elif number <= 0x7FFFFFFF:
+        header[0] = 4
+    else:
+        header[0] = 8
     header[1] = <uint32_t>value.size
     add(body, <char *>header, INTSET_HEADER)
     for index in range(value.size):

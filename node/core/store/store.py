@@ -512,7 +512,8 @@ class Store(CompressingStore):
         value = self._stored_form_of(key)
         size = 0 if value is None else self._entry_bytes(key, value) + KEY_OVERHEAD_BYTES
         has_ttl = key in self._expiries[key_slot(key)]
-        return size - self._collection_sizes.get(key, 0) + TTL_OVERHEAD_BYTES * has_ttl
+        ttl_bytes = TTL_OVERHEAD_BYTES if has_ttl else 0
+        return size - self._collection_sizes.get(key, 0) + ttl_bytes
 
     def set_collection_accounting(self, is_enabled: bool) -> None:
         """Enable or disable memory accounting for the collections that are written from now on."""

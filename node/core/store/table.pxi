@@ -237,18 +237,20 @@ cdef class Table:
                 for index in range(walk.index, walk.table.capacity):
                     table_word = walk.table.table_words[index]
                     hash = table_word >> HASH_SHIFT
-                    table_words = table_words + 1
+                    table_words += 1
                     if (count >= max_count or table_words > EXPIRY_SCAN_WORDS_MAX) and hash > last:
                         return hash * SLOT_COUNT + number
                     if table_word >> VOLATILE_SHIFT & 1 and hash >= threshold:
                         last = hash
-                        count = count + 1
+                        count += 1
                         entry = entry_of(table_word)
                         prefetch(entry)
                         add(found, <char *>&entry, sizeof(entry))
                 if not next_table(&walk):
                     break
-            number, threshold, last = number + 1u, 0, 0
+            number += 1u
+            threshold = 0
+            last = 0
         return 0
 
     # --- snapshots --------------------------------------------------------------------------------
@@ -287,7 +289,8 @@ cdef class Table:
                     self._split(slot)
                     continue
                 self._rebuild(slot, grown_size(slot.homes, entry_ref.hash))
-            index = home = home_of(slot, entry_ref.hash)
+            home = home_of(slot, entry_ref.hash)
+            index = home
             while (index < slot.capacity and slot.table_words[index]
                    and slot.table_words[index] >> HASH_SHIFT <= entry_ref.hash):
                 index += 1
@@ -477,7 +480,7 @@ cdef class Table:
             if hash != last and found >= count:
                 return hash
             last = hash
-            found = found + 1
+            found += 1
             entry = entry_of(table_word)
             prefetch(entry)
             add(entries, <char *>&entry, sizeof(entry))

@@ -115,8 +115,8 @@ cdef class Buckets(Collection):
 
     cdef bint _fit(self, Bucket *bucket, size_t size) noexcept:
         """Reallocate a bucket for a new size. Return False if out of memory."""
-        cdef size_t capacity = bucket_capacity_for(size), before = bucket_capacity_for(
-            bucket.size) if bucket.at != NULL else 0
+        cdef size_t capacity = bucket_capacity_for(size)
+        cdef size_t before = bucket_capacity_for(bucket.size) if bucket.at != NULL else 0
         cdef char *at
         if capacity != before:
             at = <char *>reallocate(bucket.at, capacity)
@@ -288,7 +288,8 @@ cdef class Buckets(Collection):
         new.size = 0
         new.count = 0
         old.size = 0
-        new.depth = old.depth = old.depth + 1
+        old.depth += 1
+        new.depth = old.depth
         while at < end:
             after = skip_member(at, self.has_values)
             text = read_stored_string(at)
@@ -344,7 +345,7 @@ cdef class Buckets(Collection):
             self.used_bytes += (<int64_t>allocation_size(2 * count * sizeof(uint32_t))
                                 - <int64_t>allocation_size(count * sizeof(uint32_t)))
             self.directory = directory
-            self.bits = self.bits + 1
+            self.bits += 1
             return 0
         if not self.branch_count & (self.branch_count - 1):  # The array is full.
             count = max(1u, 2u * self.branch_count)

@@ -96,7 +96,8 @@ cdef class Blocks(Collection):
         block.capacity = 0
         self.head = 0
         self.tail = 1
-        self.size = block.count = count
+        self.size = count
+        block.count = count
         self.text_bytes = size
         return 0
 
@@ -190,7 +191,8 @@ cdef class Blocks(Collection):
         block.text = text
         block.capacity = capacity
         block.count = 0
-        block.start = block.end = capacity if at_head else 0
+        block.start = capacity if at_head else 0
+        block.end = block.start
         self.used_bytes += allocation_size(capacity)
         self.last.number = -1
         return block
@@ -213,8 +215,9 @@ cdef class Blocks(Collection):
 
     cdef int _widen(self, Block *block, int64_t more, bint at_head) except -1:
         """Make room at one end of a block, copying its data if it is borrowed."""
-        cdef int64_t used = block.end - block.start, capacity = self._capacity_for(
-            used + more), start
+        cdef int64_t used = block.end - block.start
+        cdef int64_t capacity = self._capacity_for(used + more)
+        cdef int64_t start
         cdef char *text = block.text
         if used + more > block.capacity - block.capacity // 8:
             text = <char *>allocate(capacity)
@@ -268,9 +271,9 @@ cdef class Blocks(Collection):
         memcpy(left.text + used, right.text + right.start, more)
         if last.number == number + 1:
             last.number = number
-            last.first = last.first - left.count
-            last.offset = last.offset + used
-            last.element_index = last.element_index + left.count
+            last.first -= left.count
+            last.offset += used
+            last.element_index += left.count
         left.start = 0
         left.end = used + more
         left.count += right.count

@@ -87,7 +87,8 @@ cdef void prepare_hashes() noexcept:
 
 
 prepare_hashes()
-MEMBER_SECRET[0], MEMBER_SECRET[1] = hash(b"members") & WORD_MASK, hash(b"of tables") & WORD_MASK
+MEMBER_SECRET[0] = hash(b"members") & WORD_MASK
+MEMBER_SECRET[1] = hash(b"of tables") & WORD_MASK
 
 
 cdef inline uint32_t crc32_of(const Slice *text) noexcept:

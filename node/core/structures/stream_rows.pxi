@@ -185,7 +185,7 @@ cdef char *insert_record(
             block.count = half
         if index > half or half == BLOCK_RECORDS:
             block = other
-            index = index - half
+            index -= half
     elif block.count * width == block.capacity:
         capacity = 2 * block.capacity
         block.at = <char *>resize(block.at, block.capacity, capacity, used_bytes)

@@ -148,8 +148,9 @@ cdef void init_block(char *block, int capacity) noexcept:
 
 cdef void append_members(char *block, const char *other, int start, int stop) noexcept:
     """Append a range of members from another block. The block must have room."""
-    cdef int count = member_count_of(block), first = string_offset_in(
-        other, start), end = string_offset_in(block, count)
+    cdef int count = member_count_of(block)
+    cdef int first = string_offset_in(other, start)
+    cdef int end = string_offset_in(block, count)
     cdef int index
     memcpy(scores_in(block) + 8 * count, scores_in(other) + 8 * start, 8 * (stop - start))
     memcpy(tags_in(block) + count, tags_in(other) + start, stop - start)
@@ -182,8 +183,9 @@ cdef void insert_member(char *block, int index, double score, unsigned char tag,
 
 
 cdef void remove_members(char *block, int start, int stop) noexcept:
-    cdef int count = member_count_of(block), first = string_offset_in(
-        block, start), end = string_offset_in(block, stop)
+    cdef int count = member_count_of(block)
+    cdef int first = string_offset_in(block, start)
+    cdef int end = string_offset_in(block, stop)
     cdef int index
     cdef char *target = texts_in(block)
     memmove(target + first, target + end, string_offset_in(block, count) - end)
@@ -200,8 +202,8 @@ cdef void remove_members(char *block, int start, int stop) noexcept:
 cdef void slide_member(char *block, int index, int new_index, double score) noexcept:
     """Change a member's score and move it to the position returned by `count_before`."""
     cdef char text[SHORT_MAX]
-    cdef int start = string_offset_in(block, index), size = string_offset_in(
-        block, index + 1) - start
+    cdef int start = string_offset_in(block, index)
+    cdef int size = string_offset_in(block, index + 1) - start
     cdef int flag = end_offset_at(block, index) & IS_LONG
     cdef unsigned char tag = tags_in(block)[index]
     new_index -= new_index > index

@@ -468,7 +468,7 @@ cdef class BlockList(Collection):
         self.groups[slot] = more
         self.group_count += 1
         if location.slot >= half:
-            location.slot = location.slot - half
+            location.slot -= half
             location.group = slot
         return 0
 
@@ -535,4 +535,5 @@ cdef class BlockList(Collection):
     cdef void _free_number(self, uint32_t number) noexcept:
         self._free_block(&self.blocks[number])
         self.blocks[number].at = <char *>NO_MEMBERS
-        self.blocks[number].next, self.free_number = self.free_number, number + 1u
+        self.blocks[number].next = self.free_number
+        self.free_number = number + 1u

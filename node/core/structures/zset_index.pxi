@@ -100,8 +100,10 @@ cdef inline uint32_t probe_distance(uint32_t home, uint32_t position, uint32_t c
 cdef void remove_word(MemberTable *table, uint64_t index_word) noexcept:
     """Remove a word, and shift back the words that it had displaced."""
     cdef uint64_t *index_words = words_in(table)
-    cdef uint32_t hole = find_word(
-        table, index_word) - index_words, position = hole, home, capacity = table.capacity
+    cdef uint32_t hole = find_word(table, index_word) - index_words
+    cdef uint32_t position = hole
+    cdef uint32_t home
+    cdef uint32_t capacity = table.capacity
     while True:
         position = position + 1u if position + 1 < capacity else 0
         if not index_words[position]:
@@ -147,7 +149,8 @@ cdef int double_tables(MemberIndex *index, int64_t *used_bytes) except -1:
     if tables == NULL:
         raise MemoryError
     for number in range(count):
-        tables[2 * number] = tables[2 * number + 1] = index.tables[number]
+        tables[2 * number] = index.tables[number]
+        tables[2 * number + 1] = index.tables[number]
     deallocate(index.tables)
     used_bytes[0] += allocation_size(2 * count * sizeof(DirectoryEntry)) - allocation_size(
         count * sizeof(DirectoryEntry))

@@ -81,7 +81,8 @@ cdef class ScoreOrder(BlockList):
         if not count:
             return 0
         self._fill_with(0, members, size)
-        self.size = start = size
+        self.size = size
+        start = size
         if start < count:
             self._convert_to_multi_block()
         last.group = 0
@@ -206,8 +207,9 @@ cdef class ScoreOrder(BlockList):
     cdef int _split(self, MemberLocation *location) except -1:
         """Split a full block before a member is inserted at `location`."""
         cdef uint32_t number
-        cdef int count = member_count_of(
-            self.blocks[location.number].at), start = count // 2, stop = count
+        cdef int count = member_count_of(self.blocks[location.number].at)
+        cdef int start = count // 2
+        cdef int stop = count
         cdef int index
         cdef int after = 1
         cdef const char *block

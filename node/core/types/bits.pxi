@@ -38,7 +38,7 @@ cdef int64_t count_set_bits(Slice text) noexcept:
         stop = min(start + 31 * 16, text.size)
         while start < stop:
             pair = load_pair(text, start)
-            start = start + 16
+            start += 16
             pair -= pair >> 1 & 0x5555555555555555ULL
             pair = (pair & 0x3333333333333333ULL) + (pair >> 2 & 0x3333333333333333ULL)
             sums += (pair + (pair >> 4)) & 0x0F0F0F0F0F0F0F0FULL

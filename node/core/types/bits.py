@@ -20,6 +20,7 @@ def combine_bits(
 
     The flags are the result for a bit that is set only in `left`, in both, or only in `right`.
     """
-    one, other = int.from_bytes(left, "little"), int.from_bytes(right, "little")
+    one = int.from_bytes(left, "little")
+    other = int.from_bytes(right, "little")
     result = (one & ~other) * if_left | (one & other) * if_both | (other & ~one) * if_right
     return result.to_bytes(max(len(left), len(right)), "little")

@@ -144,7 +144,9 @@ cdef class GeoSearch:
             half_width = self.unit_meters * half_width
             half_height = self.unit_meters * half_height
         elif self.shape == POLYGON:
-            half_width = half_height = reach = self.polygon.max_distance_meters()
+            reach = self.polygon.max_distance_meters()
+            half_width = reach
+            half_height = reach
         count = score_ranges_covering(self.middle, half_width, half_height, reach, ranges)
         for index in range(count):
             if not self._find_in(zset, &ranges[index]):

@@ -234,7 +234,8 @@ cdef class HashValue(Members):
             if last.expire_at_ms <= self.deadlines[child].expire_at_ms:
                 break
             self.deadlines[index] = self.deadlines[child]
-            index, child = child, 2u * child + 1u
+            index = child
+            child = 2u * child + 1u
         self.deadlines[index] = last
 
     cdef bint _find_deadline(self, Deadline *deadline, Member *member) noexcept:
@@ -260,8 +261,8 @@ cdef class HashValue(Members):
         try:
             while self.next(&walk, &member):
                 if member.expire_at_ms != NO_EXPIRY:
-                    deadline.expire_at_ms, deadline.hash = member.expire_at_ms, full_hash(
-                        member.text)
+                    deadline.expire_at_ms = member.expire_at_ms
+                    deadline.hash = full_hash(member.text)
                     self._push_deadline(deadline)
         except MemoryError:
             self._free_deadlines()

@@ -123,7 +123,7 @@ cdef int raise_sparse(Buffer *value, int index, int new_value, int64_t limit) no
     while first + length <= index:
         if at == end:
             return CORRUPT
-        first = first + length
+        first += length
         previous = run
         run = at
         length = next_run(&at, end, &number)

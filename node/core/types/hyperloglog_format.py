@@ -387,7 +387,7 @@ def _find_run_by_register_offset(spans: bytes, distance: int) -> tuple[int, int]
             hi = middle
         else:
             lo = middle
-            skipped = skipped + half
+            skipped += half
     while distance >= skipped + spans[lo]:
         skipped += spans[lo]
         lo += 1

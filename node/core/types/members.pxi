@@ -128,8 +128,10 @@ cdef class Members(Buckets):
     cdef void _borrow(self, const char *text, size_t size) noexcept:
         """Use a packed form in place, without copying it."""
         self.encoding_id = text[0] & 3
-        self.single_bucket.at, self.single_bucket.size = <char *>text + 2, <uint32_t>size - 2u
-        self.size = self.single_bucket.count = <uint8_t>text[1]
+        self.single_bucket.at = <char *>text + 2
+        self.single_bucket.size = <uint32_t>size - 2u
+        self.single_bucket.count = <uint8_t>text[1]
+        self.size = self.single_bucket.count
         self.is_borrowed = True
 
     cdef bint _pack(self, Buffer *text, int flags) except -1:

@@ -80,7 +80,8 @@ cdef class SetValue(Members):
         member.is_present = True
         member.expire_at_ms = NO_EXPIRY
         member.start = <uint32_t>(index * self.width)
-        member.middle = member.end = member.start + self.width
+        member.end = member.start + self.width
+        member.middle = member.end
 
     cdef int _add_number(self, int64_t number) except -1:
         cdef int width = 2 if -32768 <= number < 32768 else (

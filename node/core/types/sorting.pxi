@@ -145,7 +145,8 @@ cdef class SortRows:
             self.expanded[copy] = copy
             self.expanded_bytes += key.size
             return bytes_to_slice(copy)
-        row = self.lazy[index] = LazyRow()
+        row = LazyRow()
+        self.lazy[index] = row
         row.source = self.call.expanded_other_entry
         row.offset = offset
         return key

@@ -16,8 +16,8 @@ class SortRows:
 
     def __init__(self, value: ListValue | SetValue | ZSetValue) -> None:
         self._collection = value
-        #: The total number of elements, and the number loaded by `load_range`.
         self.element_count = len(value)
+        #: The number of elements loaded by `load_range`.
         self.loaded_count = 0
         self.is_list = isinstance(value, ListValue)
         self.is_set = isinstance(value, SetValue)

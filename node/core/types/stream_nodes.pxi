@@ -145,7 +145,13 @@ cdef size_t listpack_size(IdBlock *node) noexcept:
 
 cdef inline int number_size(int64_t number) noexcept:
     """Return the size of an entry count when encoded as a listpack element."""
-    return 2 if number < 128 else 3 if number < 4096 else 4 if number < 1 << 15 else 6
+    if number < 128:
+        return 2
+    if number < 4096:
+        return 3
+    if number < 1 << 15:
+        return 4
+    return 6
 
 
 cdef bint check_node(IdBlock *node) noexcept:

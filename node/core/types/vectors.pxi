@@ -55,7 +55,8 @@ cdef int compare_neighbors(const void *one, const void *other) noexcept nogil:
 cdef void keep_nearest(Neighbors *near) noexcept nogil:
     qsort(near.found, near.size, sizeof(Neighbor), compare_neighbors)
     if near.size >= near.count:
-        near.size, near.farthest = near.count, near.found[near.count - 1]
+        near.size = near.count
+        near.farthest = near.found[near.count - 1]
 
 
 cdef inline double distance_between(
@@ -82,11 +83,14 @@ cdef inline double distance_between(
             b = one[1] * other[1]
             c = one[2] * other[2]
             d = one[3] * other[3]
-        sums[0], sums[1], sums[2], sums[3] = sums[0] + a, sums[1] + b, sums[2] + c, sums[3] + d
-        one = one + 4
-        other = other + 4
-        ahead = ahead + VECTOR_STEP
-        steps = steps - 1
+        sums[0] += a
+        sums[1] += b
+        sums[2] += c
+        sums[3] += d
+        one += 4
+        other += 4
+        ahead += VECTOR_STEP
+        steps -= 1
     a = (sums[0] + sums[1]) + (sums[2] + sums[3])
     cdef const float *floats = <const float *>&a
     cdef const double *doubles = <const double *>&a
@@ -127,7 +131,8 @@ cdef void normalize(cython.floating *numbers, size_t count, double least) noexce
     cdef size_t index
     for index in range(count):
         length += <double>numbers[index] * numbers[index]
-    rounded = length = sqrt(length)
+    length = sqrt(length)
+    rounded = length
     length = rounded if least <= rounded < INFINITY else length or 1
     for index in range(count):
         numbers[index] = numbers[index] / length
@@ -214,8 +219,9 @@ cdef class Vectors:
     def nearest(
             self, bytes vector not None, bytes row_indexes, int64_t newest, count, double radius):
         cdef const char *query = self._numbers_in(vector)
-        cdef size_t used = self.used, index, size = used if row_indexes is None else len(
-            row_indexes) // 4
+        cdef size_t used = self.used
+        cdef size_t index
+        cdef size_t size = used if row_indexes is None else len(row_indexes) // 4
         cdef const uint32_t *selected_rows = (
             NULL if row_indexes is None else <const uint32_t *>PyBytes_AS_STRING(row_indexes))
         # Copy the block addresses, because the event loop may add blocks during the search.
@@ -290,10 +296,10 @@ cdef inline int64_t dot_product_int8(
         part = 0
         for index in range(64):
             part += one[index] * other[index]
-        total = total + part
-        one = one + 64
-        other = other + 64
-        size = size - 64
+        total += part
+        one += 64
+        other += 64
+        size -= 64
     for index in range(size):
         total += one[index] * other[index]
     return total

@@ -61,7 +61,9 @@ cdef class ZSetOperation:
                 numbers._convert_from_intset(HASHTABLE)  # Give each member a stable address.
                 value = numbers
         self.values.append(value)
-        each.value, each.weight, each.position = <PyObject *>value, 1, self.input_count
+        each.value = <PyObject *>value
+        each.weight = 1
+        each.position = self.input_count
         self.input_count += 1
         return 0
 
@@ -88,7 +90,8 @@ cdef class ZSetOperation:
         if type(<object>source.value) is not ZSetValue:
             memset(&walk, 0, sizeof(MemberIterator))
             while (<SetValue>source.value).next(&walk, &member):
-                each.text, each.score = member.text, nan_to_zero(source.weight)
+                each.text = member.text
+                each.score = nan_to_zero(source.weight)
                 each.hash = member_hash(&each.text)
                 each += 1
             return 0
