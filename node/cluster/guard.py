@@ -221,7 +221,12 @@ class DataGuard:
     def info_fields(self) -> list[tuple[str, int | str]]:
         """Return the fields for INFO."""
         sizes = self._persistence.set_aside_files.file_sizes()
-        state = "blocked" if self.disk_error else "saving" if self.is_saving else "idle"
+        if self.disk_error:
+            state = "blocked"
+        elif self.is_saving:
+            state = "saving"
+        else:
+            state = "idle"
         return [
             ("cluster_set_aside_files", len(sizes)),
             ("cluster_set_aside_bytes", sum(sizes)),
@@ -262,7 +267,8 @@ class DataGuard:
             self._context.log.verbose(
                 f"Cannot find the writes after offset {job.common_offset}: {failure!r}"
             )
-            job.keys, job.command_batches = None, iter(())
+            job.keys = None
+            job.command_batches = iter(())
         job.state = _JobState.QUEUED
 
     def _keys_of(self, args: list[bytes]) -> Iterable[bytes]:

@@ -81,7 +81,7 @@ class ShardHistory:
     def restore(self) -> None:
         """Restore the history, replication ID and offset of the data loaded at startup."""
         replication = self._replication
-        lineage = self._replication.lineage
+        lineage = replication.lineage
         loaded = self._persistence.loaded_history_reader
         position = self._persistence.loaded_stream_position
         lineage.replace_history(loaded.record)

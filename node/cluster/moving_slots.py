@@ -54,7 +54,7 @@ class MovingSlots:
     def apply_slot_record(self) -> None:
         """Replicate the slot record, close the released slots, and hide the keys in transit."""
         state = self._state
-        record = self._state.slot_record
+        record = state.slot_record
         self._stream.send_if_changed()
         owned = (state.shard_primary(state.myself) or state.myself).slot_mask
         slot_state = record, owned, state.myself.is_primary, state.is_serving_primary

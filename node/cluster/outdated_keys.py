@@ -190,7 +190,7 @@ class OutdatedKeys:
     def on_migrations_ended(self, ended: int) -> None:
         """Handle the keys that atomic migrations have left on this primary."""
         state = self._state
-        importing = self._state.importing_from
+        importing = state.importing_from
         if left := ended & state.assigned_slots & ~state.myself.slot_mask:
             slots = [slot for slot in slots_in(left) if slot not in importing]
             self._discard_outdated("their migration has ended", slots)

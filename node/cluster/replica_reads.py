@@ -23,8 +23,9 @@ class ReplicaReads:
         self._state = state
         self._get_offset = get_offset
         self._on_change = on_change
-        #: The slots that the primary has gained, possibly ahead of the stream, and when.
+        #: The slots that the primary has gained, possibly ahead of the stream.
         self._arriving_mask = 0
+        #: When the primary gained those slots.
         self._gained_at_ms = 0
         #: An offset that the primary has reported since then. The news may come from another node.
         self._needed_offset: int | None = None

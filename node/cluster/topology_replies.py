@@ -50,7 +50,7 @@ class TopologyReplies:
     def _discard_outdated_replies(self) -> dict[NodeId, int]:
         """Clear the caches if the topology has changed, and return the offset of each node."""
         core = self._core
-        nodes = self._core.view.nodes.values()
+        nodes = core.view.nodes.values()
         offsets = {node.node_id: node.replication_offset for node in nodes}
         offsets[core.node_id] = core.own_offset()
         # A replica with offset 0 is shown as loading.

@@ -16,8 +16,9 @@ class RawReader:
 
     def __init__(self) -> None:
         self._data = bytearray()
-        #: How much of the first reply has been scanned, and how many of its elements remain.
+        #: How much of the first reply has been scanned.
         self._scanned_bytes = 0
+        #: How many of that reply's elements remain.
         self._remaining_elements = 1
 
     def feed(self, data: bytes) -> None:

@@ -118,7 +118,7 @@ class ReplyReader:
 
     def _read_exactly(self, size: int) -> bytes:
         start = self._position
-        self._position = self._position + size
+        self._position = start + size
         if self._position > len(self._data):
             parts = [self._data[start:]]
             missing = self._position - len(self._data)

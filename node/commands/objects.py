@@ -47,7 +47,8 @@ def object_freq(session: Session, args: list[bytes], memory: Eviction) -> bytes:
         raise _FREQUENCY_NOT_TRACKED
     # The adaptive policy's count is offset by LFU_COUNTER_INITIAL so that files can store it as an
     # LFU counter.
-    return integer(session.db.frequency(key) - LFU_COUNTER_INITIAL * memory.policy.is_adaptive)
+    offset = LFU_COUNTER_INITIAL if memory.policy.is_adaptive else 0
+    return integer(session.db.frequency(key) - offset)
 
 
 @command("OBJECT IDLETIME key", "readonly", _KEY_SPECS)

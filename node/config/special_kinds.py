@@ -229,7 +229,12 @@ class SeedsKind(ValueKind[tuple[Seed, ...]]):
                 raise InvalidConfigValueError(f"'{arg}' is not {self.allowed_values_hint}")
             port = found["port"]
             bus_port = found["bus_port"]
-            number = int(bus_port) if bus_port else int(port) + 10_000 if port else 0
+            if bus_port:
+                number = int(bus_port)
+            elif port:
+                number = int(port) + 10_000
+            else:
+                number = 0
             if port and not 0 < number <= PORT_MAX:
                 raise InvalidConfigValueError(
                     f"the bus port of '{arg}' would be {number}, which is out of range"

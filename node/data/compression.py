@@ -132,8 +132,9 @@ class Compression:
         self._is_round_useful = True
         #: Whether writes would be rejected without the work in progress.
         self._would_reject_writes = False
-        #: Whether keys were evicted since there was last plenty of room, and their latest count.
+        #: Whether keys were evicted since there was last plenty of room.
         self._has_evicted_recently = False
+        #: The latest count of evicted keys.
         self._evicted_count = 0
         #: The part of the codec's `candidate_input_bytes` that is known not to be raw.
         self._settled_input_bytes = 0
@@ -141,8 +142,9 @@ class Compression:
         self._input_bytes_at_last_training = 0
         #: The number of times that `maxmemory` must be written before the next training.
         self._retrain_maxmemory_multiple = 0.0
-        #: The lowest memory usage and the highest compression ratio since the last training.
+        #: The lowest memory usage since the last training.
         self._lowest_data_bytes = 0
+        #: The highest compression ratio since the last training.
         self._best_ratio = 1.0
         self._has_ratio_worsened = False
         #: The latest compression ratio that was measured while no work was pending.

@@ -58,7 +58,7 @@ class Timer:
     def update(self) -> None:
         """Recompute the deadline. A timer that is already due stays due."""
         timers = self._timers
-        clock = self._timers.clock
+        clock = timers.clock
         if abs(clock.now_ms - clock.monotonic_ms - timers.wall_offset_ms) > _WALL_CLOCK_STEP_MIN_MS:
             # No single offset describes all deadlines now, even if the clock jumps back.
             timers.wall_offset_ms = NEVER_MS

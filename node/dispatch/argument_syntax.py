@@ -267,7 +267,8 @@ class _Parser:
             if draft.is_multiple:
                 inner = draft
                 draft = self._make_block([draft])
-                inner.is_optional, draft.is_optional = False, inner.is_optional
+                draft.is_optional = inner.is_optional
+                inner.is_optional = False
             draft.is_multiple = True
             draft.is_multiple_token = (
                 draft.token is not None and draft.type is not ArgumentType.PURE_TOKEN

@@ -78,7 +78,8 @@ class NodeContext:
         self.compression = Compression(self.keyspace, self.chores, self.defrag, timer, log.warning)
         self.load_compressor = LoadCompressor(self.keyspace, self.compression, self.defrag, timer)
         #: Frees large objects in small steps.
-        self.lazy_free = self.keyspace.lazy_free = LazyFree(self.chores)
+        self.lazy_free = LazyFree(self.chores)
+        self.keyspace.lazy_free = self.lazy_free
         #: Filled in by `PubSub`.
         self.subscriptions = Subscriptions()
         self.run_id = b"%040x" % rng.getrandbits(160)

@@ -160,9 +160,10 @@ class RequestStats:
         #: Bytes received from and sent to clients.
         self.input_bytes = 0
         self.output_bytes = 0
-        #: Socket reads and writes, and passes of the event loop.
+        #: Socket reads and writes.
         self.reads = 0
         self.writes = 0
+        #: Passes of the event loop.
         self.event_loop_cycles = 0
         #: The count, total duration and maximum duration of the commands added to the slow log.
         self.slow_count = 0

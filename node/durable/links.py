@@ -201,11 +201,11 @@ class ShardLinks:
     def info_fields(self) -> list[tuple[str, int | str]]:
         """Return the shard's INFO fields, or an empty list if the node isn't in a durable shard."""
         shard = self._shard
-        member = self._shard.member
+        member = shard.member
         if member is None:
             return []
         state = member.state
-        primary_state = member.state.primary_state
+        primary_state = state.primary_state
         config = shard.latest_shard_record
         now = shard.read_monotonic_ms()
         fields: list[tuple[str, int | str]] = [

@@ -127,7 +127,7 @@ class ShardMembers:
         """Make the next pending membership change, if any."""
         self._tick_count += 1
         shard = self._shard
-        config = self._shard.latest_shard_record
+        config = shard.latest_shard_record
         member = shard.member
         self._cluster.core.set_shard_members(() if config is None else config.members)
         if member is None:
@@ -342,7 +342,7 @@ class ShardMembers:
 
     def membership(self) -> DurableMembership:
         shard = self._shard
-        config = self._shard.latest_shard_record
+        config = shard.latest_shard_record
         leaving = sorted(self._unexpired_requests(self._planner_removal_requests, 2))
         known = DurableMembership(shard.shard_id, is_leaderless=shard.is_leaderless)
         if config is None:
@@ -362,7 +362,7 @@ class ShardMembers:
     def maybe_handle_request(self, request: Request) -> CommandResult | None:
         """Handle a request that behaves differently in a durable shard, or return None."""
         shard = self._shard
-        config = self._shard.latest_shard_record
+        config = shard.latest_shard_record
         if not shard.is_durable_mode_on:
             return None
         match request:
@@ -402,7 +402,7 @@ class ShardMembers:
     def _maybe_handle_slot_request(self, slots: int, *, is_added: bool) -> CommandResult | None:
         """Handle CLUSTER ADDSLOTS and DELSLOTS."""
         shard = self._shard
-        config = self._shard.latest_shard_record
+        config = shard.latest_shard_record
         state = self._cluster.core.view
         if not is_added and config is not None and slots & config.owned_and_handover_slots:
             if not shard.is_primary or slots & ~(config.slots & ~shard.served_slots):

@@ -130,7 +130,8 @@ def _register_command(declaration: CommandDeclaration, run: CommandFunction) -> 
     )
     if category:
         registry.add_acl_category(category)
-    run.__doc__, flags = declaration.summary, declaration.flags.split()
+    run.__doc__ = declaration.summary
+    flags = declaration.flags.split()
     registry.since("1.0.0", declaration.complexity)(run)
     registry.command(
         declaration.syntax,

@@ -49,9 +49,9 @@ class RunningCommand(ExtensionFrame):
         #: Set by the runtime.
         self.watchdog: Watchdog | None = None
         self._last_slow_warning_ms: dict[Callable[..., Any], int] = {}
-        #: The budget, and the number of the command that it belongs to. It is created lazily,
-        #: because most commands don't need one.
+        #: The budget is created lazily, because most commands don't need one.
         self._budget = _unlimited_budget()
+        #: The number of the command that the budget belongs to.
         self._budget_command_number = -1
         #: Set during an index update, which is exempt from the time limit.
         self.index_update_budget: Budget | None = None

@@ -65,7 +65,12 @@ class TrackingState(ClientFeature):
     @property
     def client_list_flags(self) -> str:
         """`t` for tracking, `R` for a broken redirection, `B` for broadcasting mode."""
-        return "t" + "R" * self.is_redirect_broken + "B" * self.is_broadcast
+        flags = "t"
+        if self.is_redirect_broken:
+            flags += "R"
+        if self.is_broadcast:
+            flags += "B"
+        return flags
 
     def needs_gate(self, session: Session) -> bool:
         """Return whether CLIENT CACHING is pending, which only the gate resets."""

@@ -172,7 +172,7 @@ def _eviction_fields(
 
 def _compression_fields(context: NodeContext) -> Sequence[InfoField]:
     compression = context.compression
-    codec = context.compression.codec
+    codec = compression.codec
     return [
         ("compression_trainings", compression.training_count),
         ("compression_rounds", compression.round_count),

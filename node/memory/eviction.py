@@ -324,7 +324,7 @@ class Eviction:
     def _evict(self, target_bytes: int, is_time_up: Callable[[], bool]) -> bool:
         """Evict keys until the target is met or time is up; return False if none are left."""
         context = self._context
-        keyspace = self._context.keyspace
+        keyspace = context.keyspace
         if keyspace.budget.eviction_order == NO_EVICTION:
             return False
         started_ns = context.timer_ns()

@@ -120,8 +120,9 @@ class ResidentMemory:
         self._login_bytes_at_last_trim = 0
         #: The lowest amount of unaccounted memory since the last trim.
         self._min_unaccounted_bytes = 0
-        #: Whether garbage was pending during the last trim, and when to retry regardless.
+        #: Whether garbage was pending during the last trim.
         self._was_freeing_at_last_trim = False
+        #: When to trim again regardless.
         self._next_trim_retry_ms = 0
         #: Recent (time, unaccounted bytes) samples.
         self._recent_unaccounted_samples: deque[tuple[int, int]] = deque()

@@ -43,8 +43,9 @@ class SnapshotScheduler:
             high_backlog=_INFINITE_CHORE_BACKLOG_LIMIT,
             share=_SNAPSHOT_MIN_CPU_SHARE,
         )
-        #: When the snapshot started, and the delay per key that `rdb-key-save-delay` sets.
+        #: When the snapshot started.
         self._started_ns = 0
+        #: The delay per key that `rdb-key-save-delay` sets.
         self._key_save_delay_ns = 0
         # The readable keys of corrupt files are set aside before loading ends.
         self._ticker = context.timers.add_ticker(

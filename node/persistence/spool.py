@@ -36,8 +36,9 @@ class Spool:
         self._spill = spill
         self._memory_limit_bytes = memory_limit_bytes
         self._sections = deque([SpoolSection()])
-        #: The total size of the spool, and the size of the blocks in memory.
+        #: The total size of the spool.
         self.size_bytes = 0
+        #: The size of the blocks in memory.
         self.memory_bytes = 0
         self.peak_bytes = 0
 

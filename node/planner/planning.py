@@ -53,8 +53,9 @@ class NodePlanning:
         self._host = host
         self._planner = self._new_planner()
         self._next_tick_ms = 0
-        #: The current reason, when it first appeared, and the last reason that was logged.
+        #: The current reason.
         self._plan_reason = ""
+        #: When the current reason first appeared.
         self._plan_reason_since_ms = 0
         self._last_logged_reason = ""
         self._logged_warnings: list[str] = []
@@ -192,7 +193,7 @@ class NodePlanning:
 
     def set_node_retired(self, name: str, *, is_retired: bool) -> None:
         planner = self._planner
-        declaration = self._planner.declaration
+        declaration = planner.declaration
         if declaration is None:
             raise self._not_joined_error()
         if declaration.shape is None:

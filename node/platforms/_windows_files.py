@@ -57,7 +57,7 @@ if sys.platform == "win32":
         )
 
     def _load_win32_function(
-        library: str, name: str, result: type, *arguments: type
+        library: str, name: str, *, result: type, arguments: list[type]
     ) -> Callable[..., Any]:
         prototype = ctypes.WINFUNCTYPE(result, *arguments, use_last_error=True)
         function: Callable[..., Any] = prototype((name, ctypes.WinDLL(library)))
@@ -72,41 +72,44 @@ if sys.platform == "win32":
     _create_file: Final = _load_win32_function(
         "kernel32",
         "CreateFileW",
-        _HANDLE,
-        _LPCWSTR,
-        _DWORD,
-        _DWORD,
-        _POINTER,
-        _DWORD,
-        _DWORD,
-        _HANDLE,
+        result=_HANDLE,
+        arguments=[_LPCWSTR, _DWORD, _DWORD, _POINTER, _DWORD, _DWORD, _HANDLE],
     )
     _reopen: Final = _load_win32_function(
-        "kernel32", "ReOpenFile", _HANDLE, _HANDLE, _DWORD, _DWORD, _DWORD
+        "kernel32", "ReOpenFile", result=_HANDLE, arguments=[_HANDLE, _DWORD, _DWORD, _DWORD]
     )
-    _close_handle: Final = _load_win32_function("kernel32", "CloseHandle", _BOOL, _HANDLE)
-    _flush: Final = _load_win32_function("kernel32", "FlushFileBuffers", _BOOL, _HANDLE)
-    _lock_file: Final = _load_win32_function("kernel32", "LockFile", _BOOL, _HANDLE, *[_DWORD] * 4)
+    _close_handle: Final = _load_win32_function(
+        "kernel32", "CloseHandle", result=_BOOL, arguments=[_HANDLE]
+    )
+    _flush: Final = _load_win32_function(
+        "kernel32", "FlushFileBuffers", result=_BOOL, arguments=[_HANDLE]
+    )
+    _lock_file: Final = _load_win32_function(
+        "kernel32", "LockFile", result=_BOOL, arguments=[_HANDLE, _DWORD, _DWORD, _DWORD, _DWORD]
+    )
     _unlock_file: Final = _load_win32_function(
-        "kernel32", "UnlockFile", _BOOL, _HANDLE, *[_DWORD] * 4
+        "kernel32", "UnlockFile", result=_BOOL, arguments=[_HANDLE, _DWORD, _DWORD, _DWORD, _DWORD]
     )
     _set_file_information: Final = _load_win32_function(
-        "kernel32", "SetFileInformationByHandle", _BOOL, _HANDLE, _DWORD, _POINTER, _DWORD
+        "kernel32",
+        "SetFileInformationByHandle",
+        result=_BOOL,
+        arguments=[_HANDLE, _DWORD, _POINTER, _DWORD],
     )
     _sddl_to_security_descriptor: Final = _load_win32_function(
         "advapi32",
         "ConvertStringSecurityDescriptorToSecurityDescriptorW",
-        _BOOL,
-        _LPCWSTR,
-        _DWORD,
-        _POINTER,
-        _POINTER,
+        result=_BOOL,
+        arguments=[_LPCWSTR, _DWORD, _POINTER, _POINTER],
     )
     _get_security: Final = _load_win32_function(
-        "advapi32", "GetFileSecurityW", _BOOL, _LPCWSTR, _DWORD, _POINTER, _DWORD, _POINTER
+        "advapi32",
+        "GetFileSecurityW",
+        result=_BOOL,
+        arguments=[_LPCWSTR, _DWORD, _POINTER, _DWORD, _POINTER],
     )
     _set_security: Final = _load_win32_function(
-        "advapi32", "SetKernelObjectSecurity", _BOOL, _HANDLE, _DWORD, _POINTER
+        "advapi32", "SetKernelObjectSecurity", result=_BOOL, arguments=[_HANDLE, _DWORD, _POINTER]
     )
 
     def _last_error() -> OSError:
@@ -161,13 +164,12 @@ if sys.platform == "win32":
             _close_handle(handle)
 
     def open_descriptor(path: StrPath, flags: int, mode: int = 0o644) -> int:
-        access = (
-            _GENERIC_WRITE
-            if flags & os.O_WRONLY
-            else _GENERIC_READ | _GENERIC_WRITE
-            if flags & os.O_RDWR
-            else _GENERIC_READ
-        )
+        if flags & os.O_WRONLY:
+            access = _GENERIC_WRITE
+        elif flags & os.O_RDWR:
+            access = _GENERIC_READ | _GENERIC_WRITE
+        else:
+            access = _GENERIC_READ
         # fstat needs to read the attributes, which write access doesn't include.
         access |= _READ_ATTRIBUTES
         disposition = (

@@ -13,9 +13,11 @@ class ReplicationStats:
     full_syncs = 0
     partial_syncs = 0
     refused_partial_syncs = 0
-    #: The current snapshot transfer: its size (if known), bytes read, and time of the last I/O.
+    #: The size of the snapshot that is being transferred, if known.
     sync_total_bytes = 0
+    #: How much of that snapshot has been read.
     sync_read_bytes = 0
+    #: The time of the transfer's last I/O.
     sync_last_io_ms = 0
 
     def __init__(self, replication: ReplicationInterface) -> None:

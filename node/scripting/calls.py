@@ -73,9 +73,11 @@ _WRITE_FLAGS: Final = Flag.WRITE | Flag.MAY_REPLICATE
 #: context.
 _FORBIDDEN_COMMAND_GROUPS: Final = frozenset({"scripting", "transactions", "connection", "pubsub"})
 _EXACT_INTEGER_MAX: Final = 1 << 53
-_RESP_BULK_BYTE, _RESP_INTEGER_BYTE, _RESP_STATUS_BYTE, _RESP_ARRAY_BYTE, _MINUS_SIGN_BYTE = (
-    *b"$:+*-",
-)
+_RESP_BULK_BYTE: Final = ord("$")
+_RESP_INTEGER_BYTE: Final = ord(":")
+_RESP_STATUS_BYTE: Final = ord("+")
+_RESP_ARRAY_BYTE: Final = ord("*")
+_MINUS_SIGN_BYTE: Final = ord("-")
 #: Arrays of at least this many bytes are parsed here rather than in Lua, unless they have so many
 #: elements that they could overflow its stack.
 _PARSE_ARRAY_IN_PYTHON_MIN_BYTES: Final = 64

@@ -123,7 +123,7 @@ class Member:
         """Record that the log has grown to `end`, and add any new shard records."""
         turn = self._start_turn(now)
         state = turn.state
-        primary_state = turn.state.primary_state
+        primary_state = state.primary_state
         state.log_end = end
         if config_entries:
             state.config_history += config_entries
@@ -332,7 +332,7 @@ class Member:
     def is_config_committed(self) -> bool:
         """Whether this is a primary whose latest shard record is committed."""
         state = self.state
-        primary_state = self.state.primary_state
+        primary_state = state.primary_state
         return (
             primary_state is not None
             and 0 < state.config_history[-1].end_offset <= primary_state.commit_offset

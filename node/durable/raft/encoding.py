@@ -77,31 +77,22 @@ def encode_config_entry(entry: ConfigEntry) -> list[str]:
 def encode_hard_state(hard_state: HardState) -> list[str]:
     """Encode a member's persistent state."""
     return [
-        "promised",
-        str(hard_state.promised_term),
-        "position",
-        encode_number_pair(hard_state.min_log_position),
-        "incomplete",
-        str(int(hard_state.is_log_incomplete)),
-        "syncs",
-        str(int(hard_state.requires_fsync)),
-        "promise-ms",
-        str(hard_state.max_promise_ms),
-    ]
+        "promised", str(hard_state.promised_term),
+        "position", encode_number_pair(hard_state.min_log_position),
+        "incomplete", str(int(hard_state.is_log_incomplete)),
+        "syncs", str(int(hard_state.requires_fsync)),
+        "promise-ms", str(hard_state.max_promise_ms),
+    ]  # fmt: skip
 
 
 def encode_witness_state(witness_state: WitnessState) -> list[str]:
     """Encode a witness's persistent state."""
     return [
-        "since",
-        encode_number_pair(witness_state.appointed_in_version),
-        "promised",
-        str(witness_state.promised_term),
-        "notice",
-        str(witness_state.update_number),
-        "ahead",
-        witness_state.ahead_node_id or NONE_PLACEHOLDER,
-    ]
+        "since", encode_number_pair(witness_state.appointed_in_version),
+        "promised", str(witness_state.promised_term),
+        "notice", str(witness_state.update_number),
+        "ahead", witness_state.ahead_node_id or NONE_PLACEHOLDER,
+    ]  # fmt: skip
 
 
 def encode_number_pair(numbers: tuple[int, int]) -> str:

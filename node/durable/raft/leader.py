@@ -132,7 +132,7 @@ def is_config_committed(turn: MemberTurn) -> bool:
     This ensures that the quorums before and after each change overlap.
     """
     state = turn.state
-    primary_state = turn.state.primary_state
+    primary_state = state.primary_state
     return (
         primary_state is not None
         and turn.record_to_append is None

@@ -84,7 +84,8 @@ def become_sole_member(turn: MemberTurn, slots: int) -> None:
     if state.role is Role.PRIMARY:
         step_down(turn)
     state.follow(None)
-    state.promised_term = state.term = max(state.highest_seen_term, state.promised_term) + 1
+    state.promised_term = max(state.highest_seen_term, state.promised_term) + 1
+    state.term = state.promised_term
     state.role = Role.PRIMARY
     state.primary_state = PrimaryState(turn.now, learners=former)
     state.is_log_incomplete = False

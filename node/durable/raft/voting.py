@@ -117,7 +117,8 @@ def _count_votes(turn: MemberTurn) -> None:
     else:
         state.votes = {state.node_id}
         state.role = Role.CANDIDATE
-        state.promised_term = state.term = max(state.highest_seen_term, state.promised_term) + 1
+        state.promised_term = max(state.highest_seen_term, state.promised_term) + 1
+        state.term = state.promised_term
         state.follow(None)
         # The pre-vote succeeded, so it is worth waiting longer for votes on slow links.
         state.next_election_at = _election_deadline(turn)
@@ -170,7 +171,8 @@ def grant_or_refuse_vote(turn: MemberTurn, candidate: NodeId, message: VoteReque
         if state.role is Role.PRIMARY:
             step_down(turn)
         # Stop following the old primary, to avoid acknowledging writes the candidate doesn't have.
-        state.promised_term = state.term = message.term
+        state.promised_term = message.term
+        state.term = message.term
         state.role = Role.FOLLOWER
         state.votes = set()
         state.follow(None)

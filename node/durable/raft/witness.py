@@ -180,7 +180,7 @@ def _update_witness(
 def on_witness_ack(turn: MemberTurn, sender: NodeId, message: WitnessAck) -> None:
     """Handle the witness's confirmation that it has saved an update."""
     state = turn.state
-    primary_state = turn.state.primary_state
+    primary_state = state.primary_state
     if primary_state is None or (message.term, message.update_number) != (
         state.term,
         primary_state.witness_update_number,

@@ -156,7 +156,8 @@ def decode_key_untrusted(
     expire_at_ms = None
     try:
         if (code := cursor.read_byte()) == opcodes.EXPIRE_MS:
-            expire_at_ms, code = cursor.read_unix_time_ms(), cursor.read_byte()
+            expire_at_ms = cursor.read_unix_time_ms()
+            code = cursor.read_byte()
         if code in (opcodes.IDLE, opcodes.FREQUENCY):
             (cursor.read_length if code == opcodes.IDLE else cursor.read_byte)()
             code = cursor.read_byte()

@@ -224,7 +224,8 @@ class SnapshotReader:
                 # another node owns their slots.
                 cursor.read_string()
                 for _ in range(cursor.read_length()):
-                    cursor.read_length(), cursor.read_length()
+                    cursor.read_length()
+                    cursor.read_length()
                 return
             if code == opcodes.VALKEY_CLIENT_COMMANDS_OPCODE:
                 raise CorruptDataError("commands within a snapshot (Valkey 9.2) cannot be loaded")

@@ -167,7 +167,9 @@ class SlotMigrationJob:
             assert event is JobEvent.DEMOTED, "only a demotion ends a job before its handover"
         is_export = self.direction is MigrationDirection.EXPORT
         table = EXPORT_TRANSITIONS if is_export else IMPORT_TRANSITIONS
-        self.previous_state, self.state = self.state, next_state(table, self.state, event)
+        new_state = next_state(table, self.state, event)
+        self.previous_state = self.state
+        self.state = new_state
         self.wait_reason = ""
 
     @property

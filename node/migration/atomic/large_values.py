@@ -166,7 +166,8 @@ class LargeValueSender:
         elif all(args[0] in _SCANNING_COMMANDS for args in commands):
             self._update_members(commands)
         else:
-            self._stage, self._parts = _Stage.COPYING, _parts_of(key, self._value.copy())
+            self._parts = _parts_of(key, self._value.copy())
+            self._stage = _Stage.COPYING
             self._hold_current_ttl()
         return True
 

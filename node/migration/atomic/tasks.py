@@ -129,13 +129,13 @@ class MigrationTasks:
         is_failed = task is not None and task.job.has_ended
         trimmer = self._cluster.slot_trimmer
         running = trimmer.pending_slot_count
+        trimmed = trimmer.propagated_key_count if running else 0
+        unfinished = sum(not job.has_ended for job in self._migration.job_log.jobs)
         fields = {
-            "active_tasks": sum(not job.has_ended for job in self._migration.job_log.jobs)
-            + is_failed,
+            "active_tasks": unfinished + is_failed,
             "active_trim_running": running,
-            "active_trim_current_job_keys": trimmer.pending_key_count
-            + trimmer.propagated_key_count * (running > 0),
-            "active_trim_current_job_trimmed": trimmer.propagated_key_count if running else 0,
+            "active_trim_current_job_keys": trimmer.pending_key_count + trimmed,
+            "active_trim_current_job_trimmed": trimmed,
             "stats_active_trim_started": trimmer.started_slot_count,
             "stats_active_trim_completed": trimmer.completed_slot_count,
             "stats_active_trim_cancelled": trimmer.cancelled_slot_count,

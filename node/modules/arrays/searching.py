@@ -214,6 +214,13 @@ class _GrepQuery:
         self._patterns.append((name, value))
 
 
+def _parse_bound(arg: bytes) -> int | None:
+    """Parse one end of a range. Return None for the last index."""
+    if arg == b"+":
+        return None
+    return 0 if arg == b"-" else parse_index(arg)
+
+
 @command(
     "ARGREP key start:string end:string "
     "predicate:oneof(EXACT exact|MATCH part|GLOB pattern|RE expression)... "
@@ -224,9 +231,7 @@ class _GrepQuery:
 )
 def search(key: Key[Array], start: bytes, end: bytes, *args: bytes) -> list[Any]:
     """Returns the indexes in a range whose values match strings or patterns."""
-    bounds = [
-        None if word == b"+" else 0 if word == b"-" else parse_index(word) for word in (start, end)
-    ]
+    bounds = [_parse_bound(start), _parse_bound(end)]
     query = _GrepQuery(args)
     found = key.value
     if found is None:

@@ -42,8 +42,9 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
     def __init__(self, text: bytes) -> None:
         #: The compact serialization, or None if the parsed value has changed since.
         self._text: bytes | None = text
-        #: The last serialized length, and an estimate that includes later additions.
-        self._last_serialized_length = self._estimated_length = len(text)
+        self._last_serialized_length = len(text)
+        #: The last serialized length plus an estimate of later additions.
+        self._estimated_length = len(text)
         #: The size of the values that were removed or replaced since the last serialization.
         self._removed_bytes = 0
         #: The cached parsed value, if the document is large and was used recently.
@@ -61,7 +62,8 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
 
     def _serialize_and_measure(self, value: Any) -> bytes:
         text = serialize(value)
-        self._last_serialized_length = self._estimated_length = len(text)
+        self._last_serialized_length = len(text)
+        self._estimated_length = len(text)
         self._removed_bytes = 0
         return text
 
@@ -125,7 +127,8 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
         text = parts.string()
         if version == 2 and parts.integer():
             # Skip the index that the document belonged to.
-            parts.string(), parts.string()
+            parts.string()
+            parts.string()
         return cls(serialize(parse(text, DOCUMENT_DEPTH_MAX)))
 
     def copy(self) -> Self:

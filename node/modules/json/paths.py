@@ -71,7 +71,12 @@ def _parse_uncached(text: bytes) -> Path:
         path = text.decode()
         if path == "$" or path.startswith(("$.", "$[")):
             return Path(path, is_legacy=False, query=parse_path(path))
-        modern = "$" if path == "." else f"${path}" if path.startswith(".") else f"$.{path}"
+        if path == ".":
+            modern = "$"
+        elif path.startswith("."):
+            modern = f"${path}"
+        else:
+            modern = f"$.{path}"
         return Path(path, is_legacy=True, query=parse_path(modern))
     except UnicodeDecodeError:
         raise Error("Couldn't parse as UTF-8 string") from None

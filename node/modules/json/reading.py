@@ -213,7 +213,7 @@ def json_arrindex(
         if type(array) is not list:
             return None
         # A stop of 0 means the end. Out-of-range indexes are clamped to the array.
-        last = len(array) if stop == 0 else max(0, stop + len(array)) if stop < 0 else stop
+        last = stop if stop > 0 else max(0, stop + len(array))
         first = max(0, start + len(array)) if start < 0 else min(start, len(array) - 1)
         indexes = range(len(array))[max(first, 0) : last]
         # Unlike in filters, 1.0 isn't equal to 1 here.

@@ -413,7 +413,9 @@ def json_numpowby(document: Document | None, path: bytes, value: bytes) -> Any:
 def json_toggle(document: Document | None, path: bytes) -> Any:
     """Toggle boolean values and return the results."""
     parsed = parse_path_argument(path)
-    replies = _replace_matches(document, parsed, (bool,), "a bool", operator.not_)
+    replies = _replace_matches(
+        document, parsed, types=(bool,), expected="a bool", change=operator.not_
+    )
     if parsed.is_legacy:
         return serialize(replies)
     return [reply if reply is None else int(reply) for reply in replies]
@@ -431,10 +433,10 @@ def json_strappend(document: Document | None, *args: bytes) -> Any:
     return _replace_matches(
         document,
         parsed,
-        (str,),
-        "a string",
-        lambda text: text + addition,
-        len(args[-1]),
+        types=(str,),
+        expected="a string",
+        change=lambda text: text + addition,
+        added_bytes=len(args[-1]),
         reply=lambda text: len(text.encode()),
     )
 
@@ -508,7 +510,8 @@ def json_arrpop(document: Document | None, *args: bytes) -> Any:
     """Remove elements from arrays; return them."""
     output_format = b"STRINGS"
     if len(args) > 1 and args[0].upper() == b"FORMAT":
-        output_format, args = parse_reply_format(args[1], output_format), args[2:]
+        output_format = parse_reply_format(args[1], output_format)
+        args = args[2:]
     path = args[0] if args else b"."
     if output_format != b"STRINGS" and parse_path_argument(path).is_legacy:
         raise Error("Legacy paths are supported only with FORMAT STRINGS")

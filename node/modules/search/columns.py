@@ -107,10 +107,11 @@ class TextColumn:
         self._words_by_stem: dict[str, set[str]] = {}
         #: Words that haven't been stemmed yet, by first letter, which stemming preserves.
         self._unstemmed_words: dict[str, set[str]] = {}
-        #: Totals of distinct words per document, word occurrences, and entries in
-        #: `_term_frequencies`.
+        #: The total of distinct words per document.
         self.record_count = 0
+        #: The total of word occurrences.
         self._word_count = 0
+        #: The number of entries in `_term_frequencies`.
         self._frequency_entry_count = 0
 
     @property

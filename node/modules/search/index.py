@@ -77,8 +77,9 @@ class Index:
         }
         #: Existing keys that haven't been indexed yet, in reverse order.
         self._keys_awaiting_initial_scan: list[bytes] = []
-        #: Document numbers are never reused. The version increases with every change.
+        #: Document numbers are never reused.
         self.last_doc_id = 0
+        #: Increases with every change.
         self.change_count = 0
         self.indexing_failure_count = 0
         #: The reason and the key of the most recent failure.

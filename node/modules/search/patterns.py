@@ -48,9 +48,9 @@ def make_affix_pattern(text: str, *, is_prefix: bool, is_suffix: bool) -> str | 
     """Return a prefix, suffix or infix pattern, or `text` itself if neither flag is set."""
     if not (is_prefix or is_suffix):
         return text
-    return Pattern(
-        "INFIX" if is_prefix and is_suffix else "PREFIX" if is_prefix else "SUFFIX", text
-    )
+    if is_prefix and is_suffix:
+        return Pattern("INFIX", text)
+    return Pattern("PREFIX" if is_prefix else "SUFFIX", text)
 
 
 def _is_within_edit_distance(max_edits: int, one: str, other: str) -> bool:

@@ -294,7 +294,8 @@ def intersect_sets(found: Iterable[Set[int]]) -> Set[int]:
 def union_sets(found: Iterable[Set[int]]) -> Set[int]:
     """Return the union of the sets."""
     rest = iter(found)
-    first, second = next(rest, NO_DOCUMENTS), next(rest, None)
+    first = next(rest, NO_DOCUMENTS)
+    second = next(rest, None)
     if second is None:
         return first
     union: set[int] = set()

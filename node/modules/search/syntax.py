@@ -103,7 +103,8 @@ class QueryParser:
     def _consume_pattern(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
         found = pattern.match(self._text, self._position)
         if found is not None:
-            self._last_token_start, self._position = self._position, found.end()
+            self._last_token_start = self._position
+            self._position = found.end()
         return found
 
     def _lookup_parameter(self, name: str) -> bytes:
@@ -209,7 +210,9 @@ class QueryParser:
                 WordQuery(each, fields)
                 for each in self._tokenize_without_stop_words(self._lookup_parameter(parameter[1]))
             ]
-            return found[0] if len(found) == 1 else Intersection(found) if found else None
+            if not found:
+                return None
+            return found[0] if len(found) == 1 else Intersection(found)
         is_suffix = character == "*"
         self._position += is_suffix
         word = match_word_at(self._text, self._position)
@@ -217,7 +220,8 @@ class QueryParser:
             if is_suffix and fields is None:
                 return MatchAll()
             self._fail()
-        self._last_token_start, self._position = self._position, word.end()
+        self._last_token_start = self._position
+        self._position = word.end()
         is_prefix = self._text.startswith("*", self._position)
         self._position += is_prefix
         text = unescape(word[0]).lower()
@@ -300,7 +304,8 @@ class QueryParser:
 
     def _parse_comparison(self, name: str, operator: str, token: str) -> QueryNode:
         number, _ = self._parse_bound(token)
-        low, high = -inf if "<" in operator else number, inf if ">" in operator else number
+        low = -inf if "<" in operator else number
+        high = inf if ">" in operator else number
         node = NumericRange(
             _unescape_field_name(name),
             low,
@@ -406,10 +411,10 @@ def with_slop(node: QueryNode, slop: int | None, *, is_in_order: bool) -> QueryN
     others = [part for part in node.child_nodes if not isinstance(part, WordQuery)]
     if any(map(_requires_text_terms, others)):
         raise Error("SLOP and INORDER are not supported by Clustrio for groups of words")
-    proximity = ProximityQuery(words, slop, is_in_order) if len(words) > 1 else None
-    return (
-        node if proximity is None else Intersection([proximity, *others]) if others else proximity
-    )
+    if len(words) <= 1:
+        return node
+    proximity = ProximityQuery(words, slop, is_in_order)
+    return Intersection([proximity, *others]) if others else proximity
 
 
 def _requires_text_terms(node: QueryNode) -> bool:

@@ -128,7 +128,9 @@ def load(series: SeriesData, parts: SavedParts, version: int) -> None:
     options = parts.uint64()
     settings.is_compressed = bool(options & _COMPRESSED_FLAG)
     # Skip the last timestamp, last value and sample count, which the samples imply.
-    parts.uint64(), parts.double(), parts.uint64()
+    parts.uint64()
+    parts.double()
+    parts.uint64()
     settings.duplicate_policy = DUPLICATE_POLICIES[parts.integer()]
     series.compaction_source_key = parts.string() if parts.uint64() else None
     if version >= _IGNORE_OPTION_SINCE_VERSION:

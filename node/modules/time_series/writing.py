@@ -305,7 +305,8 @@ def ts_createrule(key: Key[Series], name: bytes, *args: bytes) -> Status:
         raise Error("TSDB: Couldn't parse alignTimestamp")
     if key.name == name:
         raise Error("TSDB: the source key and destination key should be different")
-    source, target = require_series(key), require_series(key.sibling(name, is_write=True))
+    source = require_series(key)
+    target = require_series(key.sibling(name, is_write=True))
     if compaction_source_of(key.name, source) is not None:
         raise Error("TSDB: the source key already has a source rule")
     if active_compaction_rules(name, target):

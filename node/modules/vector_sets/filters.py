@@ -144,7 +144,7 @@ class FilterExpression:
             if found is None:
                 raise self._syntax_error(position)
             kind = found.lastgroup
-            token = found[found.lastgroup or 0]
+            token = found[kind or 0]
             if kind == "number" and not needs_value and token[0] == "-":
                 # This is a minus operator followed by a number.
                 kind = "sign"

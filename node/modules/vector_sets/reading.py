@@ -43,8 +43,10 @@ def vemb(found: VectorSet | None, element: bytes, *options: bytes) -> list[Any] 
         numbers: list[float] = found.vector(element).tolist()
         return numbers
     row, norm, max_component = found.raw_vector_data(element)
-    is_scaled = found.encoding.name == b"int8"
-    return [Status(found.encoding.name), row, norm] + [max_component] * is_scaled
+    reply = [Status(found.encoding.name), row, norm]
+    if found.encoding.name == b"int8":
+        reply.append(max_component)
+    return reply
 
 
 @command("VGETATTR key element", "readonly fast", complexity="O(1)")

@@ -158,7 +158,7 @@ def vsim(key: Key[VectorSet], *args: bytes) -> Generator[Any, Any, Any]:
     has_scores = b"WITHSCORES" in options
     has_attributes = b"WITHATTRIBS" in options
     replies = {
-        name: [score] * has_scores + [attributes] * has_attributes
+        name: ([score] if has_scores else []) + ([attributes] if has_attributes else [])
         for name, score, attributes in matches
         if score >= 1 - epsilon
     }

@@ -20,6 +20,7 @@ _PROJECTION_MATRIX_SIZE_MAX: Final = 1 << 24
 _SET_OVERHEAD_BYTES = 720
 _ELEMENT_OVERHEAD_BYTES = 96
 _ATTRIBUTE_OVERHEAD_BYTES = 96
+#: The flags of a set in a snapshot.
 _RDB_FLAG_PROJECTION = 1
 _RDB_FLAG_ATTRIBUTES = 2
 #: RESTORE can set the counter of additions to this value, and a larger one couldn't be loaded.
@@ -245,7 +246,8 @@ class VectorSet(Value, name="vectorset", version=1000):
             len(self.element_names),
             self.encoding.rdb_code | self.hnsw_m << 8,
         )
-        yield _RDB_FLAG_PROJECTION * (self.projection_matrix is not None) | _RDB_FLAG_ATTRIBUTES
+        projection_flag = 0 if self.projection_matrix is None else _RDB_FLAG_PROJECTION
+        yield projection_flag | _RDB_FLAG_ATTRIBUTES
         if self.projection_matrix is not None:
             yield self.projection_matrix.shape[1]
             yield self.projection_matrix.tobytes()

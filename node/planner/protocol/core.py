@@ -69,7 +69,8 @@ class Planner:
         self.plan = Plan(PlanState.WAITING, "the node is starting")
         self._consent_promise = ConsentPromise()
         self.discovery = Discovery(host, self._consent_promise, settings)
-        self._last_discovery_at = self._silent_nodes_compared_at = now - IDLE_PROBE_INTERVAL_MS
+        self._last_discovery_at = now - IDLE_PROBE_INTERVAL_MS
+        self._silent_nodes_compared_at = now - IDLE_PROBE_INTERVAL_MS
         # The state of the other nodes.
         self._peer_list: tuple[Peer, ...] = ()
         self._peers: dict[NodeId, Peer] = {}

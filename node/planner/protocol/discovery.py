@@ -448,8 +448,8 @@ class Discovery:
         seeds_checksum: int = 0,
     ) -> None:
         """Probe the addresses that are due, and drop the state of any that aren't listed."""
-        probed = self._probed_at
-        self._probed_at = probed = {each: probed[each] for each in addresses if each in probed}
+        probed = {each: self._probed_at[each] for each in addresses if each in self._probed_at}
+        self._probed_at = probed
         # A reply stays valid until a later probe has timed out.
         oldest_ms = interval_ms + self.settings.consent_timeout_ms
         self._replies = {

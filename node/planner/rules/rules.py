@@ -330,7 +330,7 @@ def _plan_adding_missing_replicas(layout: Layout) -> CandidatePlans:
     free: dict[bool, list[Member]] = {}
     for shard in incomplete_shards:
         primary = shard.primary
-        is_urgent = bool(shard.primary.slots)
+        is_urgent = bool(primary.slots)
         if not primary.is_up:
             continue
         if is_urgent not in free:
@@ -567,7 +567,8 @@ def _plan_slot_rebalance(layout: Layout) -> CandidatePlans:
 
 
 def _plan_slot_move(layout: Layout, moves: Sequence[SlotMove], why: str) -> Plan:
-    source, target = layout.nodes_by_id[moves[0].source_id], layout.nodes_by_id[moves[0].target_id]
+    source = layout.nodes_by_id[moves[0].source_id]
+    target = layout.nodes_by_id[moves[0].target_id]
     shard = layout.shards[target.node_id]
     replicas = [node for node in shard.members if node is not target]
     if replicas and not any(map(shard.is_in_sync_member, replicas)):

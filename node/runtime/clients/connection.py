@@ -167,7 +167,8 @@ class Connection:
     def rebind_to_socket_pair(self) -> tuple[sockets.Socket, sockets.Socket]:
         """Move to a new local socket. Return the original connection and the new peer."""
         socket_pair = sockets.rebind_to_socket_pair(self.socket)
-        self.descriptor = self.session.descriptor = self.socket.fileno()
+        self.descriptor = self.socket.fileno()
+        self.session.descriptor = self.descriptor
         return socket_pair
 
     def receive_more(self, data: bytes) -> bytes:

@@ -52,7 +52,7 @@ async def wait_until_ready_to_release(
 ) -> None:
     """Wait until a release would be settled at once, in an ordinary shard; raises SlotLinkError."""
     machine = plane.machine
-    settler = plane.machine.parts[Cluster].settler
+    settler = machine.parts[Cluster].settler
     backoff = RetryBackoff(machine, job)
     poll_number = settler.start_poll()
     settlement = settler.start(Subject.RECORD)

@@ -62,7 +62,7 @@ class DataLoader:
 
     async def _load_and_open_aof(self, on_slow_or_done: Callable[[], None]) -> bool:
         machine = self._machine
-        config = self._machine.config
+        config = machine.config
         remove_stale_temporary_files(machine, self.aof_files.disk)
         try:
             try:
@@ -111,7 +111,7 @@ class DataLoader:
         it would fail in the same way after every restart.
         """
         machine = self._machine
-        cluster = self._machine.cluster
+        cluster = machine.cluster
         if cluster is None:
             return False
         if _has_other_copy(cluster):
@@ -136,7 +136,7 @@ class DataLoader:
     async def _set_aside_corrupt_files(self, on_slow_or_done: Callable[[], None]) -> None:
         """Move the unreadable files of a cluster node aside. May raise OSError."""
         machine = self._machine
-        config = self._machine.config
+        config = machine.config
         cluster = machine.cluster
         assert cluster is not None
         machine.loading.begin(0, "corrupt files")
@@ -163,7 +163,7 @@ class DataLoader:
     def _iter_load_steps(self, path: str) -> Iterator[None]:
         """Load all data from the files that the configuration specifies."""
         machine = self._machine
-        config = self._machine.config
+        config = machine.config
         aof = self.aof_files
         if config.appendonly:
             total_bytes = sum(

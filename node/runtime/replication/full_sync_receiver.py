@@ -63,7 +63,7 @@ class FullSyncReceiver:
         Raise LinkError or OSError on failure.
         """
         machine = self._machine
-        replication = self._machine.replication
+        replication = machine.replication
         replication.stats.reset_sync_progress(transfer.total_bytes or 0)
         size = "streamed" if transfer.total_bytes is None else f"{transfer.total_bytes} bytes"
         load_mode = machine.config.repl_diskless_load

@@ -67,9 +67,8 @@ class CredentialReloader:
         self._disconnect_closed_clients = flush
         #: When the thread started the read that it is in.
         self._read_started_s = inf
-        self._reload_stats = machine.parts[RequestStats].credential_reloads[credential.kind] = (
-            CredentialReloadStats()
-        )
+        self._reload_stats = CredentialReloadStats()
+        machine.parts[RequestStats].credential_reloads[credential.kind] = self._reload_stats
 
     async def run(self) -> None:
         """Poll the files until cancelled."""
