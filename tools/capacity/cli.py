@@ -17,6 +17,7 @@ from typing import Any
 import attrs
 
 from ..admin.options import add_connection_options
+from ..admin.screen import format_size
 from ..common.argument_parsing import Parser
 from . import hit_ratio
 from .chart import draw_utilization_chart
@@ -30,7 +31,6 @@ from .model import (
     compute_sizing,
 )
 from .units import (
-    format_bytes,
     format_duration,
     parse_bandwidth,
     parse_bytes,
@@ -202,23 +202,23 @@ def format_plan(plan: Sizing, costs: Costs) -> list[str]:
          f"{sharing}; {count * plan.memory_utilization:.0%} of the memory"),
         ("nodes", f"{plan.nodes:,}", f"{plan.primaries:,} primaries, {plan.replicas:,} replicas"),
         ("decided by", plan.bottleneck, f"primaries needed for {needed}"),
-        ("data per node", format_bytes(plan.data_bytes_per_node),
+        ("data per node", format_size(plan.data_bytes_per_node),
          f"{plan.bytes_per_key:,.0f} bytes per key"),
         ("slots per node", f"{plan.slots_per_node:,.0f}", ""),
     ]  # fmt: skip
     is_compressed = plan.uncompressed_bytes_per_node > plan.data_bytes_per_node
     if is_compressed:
         text = "per node, in snapshots, full syncs and slot migrations"
-        rows.append(("uncompressed", format_bytes(plan.uncompressed_bytes_per_node), text))
+        rows.append(("uncompressed", format_size(plan.uncompressed_bytes_per_node), text))
     if plan.cpu_utilization:
         text = f"of one core; more than {MAX_UTILIZATION:.0%} increases latency"
         text += "; excludes compression" if is_compressed else ""
         rows.append(("processor", f"{plan.cpu_utilization:.0%}", text))
     if plan.network_bytes_per_s:
-        rows.append(("network", f"{format_bytes(plan.network_bytes_per_s)}/s", "per primary"))
+        rows.append(("network", f"{format_size(plan.network_bytes_per_s)}/s", "per primary"))
     if costs is not ZERO_OVERHEAD_COSTS:
         rows += [
-            ("disk per node", format_bytes(plan.disk_bytes_per_node),
+            ("disk per node", format_size(plan.disk_bytes_per_node),
              "to rewrite the AOF when the memory is full"),
             ("lost machine", format_duration(plan.full_sync_s),
              "to sync a new replica; the existing replica takes over immediately"),

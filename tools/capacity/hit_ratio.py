@@ -11,9 +11,9 @@ from ...node.cluster_client.nodes import parse_info_fields
 from ..admin.connection import Connection
 from ..admin.failures import AdminError, UsageError
 from ..admin.options import parse_connection_options, seed_address
+from ..admin.screen import format_size
 from ..admin.topology import Cluster
 from ..observe.miss_ratio import MissRatioCurve, combine_curves, parse_curve
-from .units import format_bytes
 
 _BAR_WIDTH: Final = 40
 _NO_CURVE_MESSAGE: Final = (
@@ -73,7 +73,7 @@ def _bar_chart_lines(curve: MissRatioCurve) -> Iterator[str]:
     for multiple, ratio in curve.points:
         bar = "█" * round(_BAR_WIDTH * ratio / max_ratio)
         now = "  <- now" if multiple == 1 else ""
-        size = format_bytes(multiple * curve.memory_bytes)
+        size = format_size(multiple * curve.memory_bytes)
         yield f"{size:>9}  {1 - ratio:>6.1%}  {bar} {ratio:.1%}{now}"
 
 
@@ -82,14 +82,14 @@ def describe_required_memory(curve: MissRatioCurve, hit_ratio: float) -> str:
     goal = f"A hit ratio of {100 * hit_ratio:g}%"
     multiple = curve.memory_multiple_for(1 - hit_ratio)
     if multiple is not None:
-        size = format_bytes(multiple * curve.memory_bytes)
+        size = format_size(multiple * curve.memory_bytes)
         amount = f"{size} or less" if multiple == curve.points[0][0] else f"about {size}"
         return (
             f"{goal} requires {amount} across all primaries: "
             f"{multiple:.2g} times the current memory."
         )
     (_, before), (largest, floor) = curve.points[-2:]
-    size = format_bytes(largest * curve.memory_bytes)
+    size = format_size(largest * curve.memory_bytes)
     # If the last doubling of memory barely narrowed the gap, another won't close it.
     if before - floor < (floor - (1 - hit_ratio)) / 4:
         return (

@@ -1,4 +1,4 @@
-"""Parses and formats sizes, counts, percentages and times. 1 GB is 1024 MB, as in redis.conf."""
+"""Parses sizes, counts and percentages, and formats times. 1 GB is 1024 MB, as in redis.conf."""
 
 import re
 from typing import Final
@@ -46,15 +46,6 @@ def parse_ratio(text: str) -> float:
     if found is None or found[2] or float(found[1]) < 1:
         raise ValueError(f"invalid ratio {text!r}; use a number of at least 1, such as 2.5")
     return float(found[1])
-
-
-def format_bytes(size: float) -> str:
-    """Format a size, such as `1.5 GB`."""
-    for unit in ("B", "KB", "MB", "GB"):
-        if size < 1024:
-            return f"{size:.3g} {unit}"
-        size /= 1024
-    return f"{size:,.1f} TB"
 
 
 def format_duration(seconds: float) -> str:

@@ -15,7 +15,6 @@ from clustrio.tools.capacity.model import (
     compute_sizing,
 )
 from clustrio.tools.capacity.units import (
-    format_bytes,
     parse_bandwidth,
     parse_bytes,
     parse_count,
@@ -128,12 +127,16 @@ def test_plan_rejects_impossible_sizes_and_invalid_counts(
     assert "use a format like 100M, 20k or 5000" in capsys.readouterr().err
 
 
-def test_plan_parses_and_formats_units() -> None:
+def test_plan_parses_units() -> None:
     assert parse_bytes("1.5kb") == 1536
     assert parse_count("20k") == 20_000
     assert parse_bandwidth("8Gbit") == 1e9
     assert parse_percentage("75%") == 0.75
-    assert [format_bytes(size) for size in (100, 2048, 3 << 40)] == ["100 B", "2 KB", "3.0 TB"]
+
+
+def test_plan_prints_sizes_without_an_exponent(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--data", "3000MB", "--no-overhead"]) == 0
+    assert "1000.0M" in capsys.readouterr().out
 
 
 def test_plan_prints_table_and_writes_svg(
