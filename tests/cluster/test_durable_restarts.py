@@ -16,19 +16,13 @@ ELEMENT_COUNT = 50
 
 def start_member(directory: Path, durable: str = "yes") -> ServerProcess:
     return start_clustrio(
-        "--dir",
-        str(directory),
-        "--cluster-enabled",
-        "yes",
-        "--cluster-node-timeout",
-        "200",
-        "--appendonly",
-        "yes",
-        "--cluster-durable",
-        durable,
-        "--cluster-require-full-coverage",
-        "no",
-    )
+        "--dir", str(directory),
+        "--cluster-enabled", "yes",
+        "--cluster-node-timeout", "200",
+        "--appendonly", "yes",
+        "--cluster-durable", durable,
+        "--cluster-require-full-coverage", "no",
+    )  # fmt: skip
 
 
 def replication_info(server: ServerProcess) -> bytes:

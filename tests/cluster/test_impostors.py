@@ -23,8 +23,7 @@ from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 pytestmark = pytest.mark.slow
 
 SECRET = "the-secret-of-today"
-#: Keys in the first slot and in a slot of the second shard.
-FIRST_SHARD_KEY = "{06S}canary"
+FIRST_SHARD_KEY = "{06S}canary"  # in the first slot
 SECOND_SHARD_KEY = "{a}canary"
 
 

@@ -26,21 +26,16 @@ def pipelined_load(node: Node, tag: str) -> Iterator[None]:
     """Run redis-benchmark against a key of this node until the block ends."""
     command = (
         "redis-benchmark",
-        "-p",
-        str(node.port),
+        "-p", str(node.port),
         "-q",
-        "-n",
-        "100000000",
-        "-c",
-        "20",
-        "-P",
-        "50",
-        "-d",
-        "100",
+        "-n", "100000000",
+        "-c", "20",
+        "-P", "50",
+        "-d", "100",
         "SET",
         f"{{{tag}}}key",
         "value",
-    )
+    )  # fmt: skip
     with subprocess.Popen(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     ) as process:

@@ -29,7 +29,8 @@ Request = tuple[str, ...]
 FIRST_KEY = "key:0"
 FIRST_KEY_SIBLING = "{key:0}:b"
 SECOND_KEY = "key:2"
-OPEN_SLOT_KEY, OPEN_SLOT_SIBLING = "{open}", "{open}:b"  # in the second half of the slots
+OPEN_SLOT_KEY = "{open}"  # in the second half of the slots
+OPEN_SLOT_SIBLING = "{open}:b"
 
 
 class ComparedCluster:

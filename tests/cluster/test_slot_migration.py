@@ -88,21 +88,16 @@ class BenchmarkWriteLoad:
     def __init__(self, node: Node, slot_tag: str) -> None:
         self._command = (
             "redis-benchmark",
-            "-p",
-            str(node.port),
-            "-n",
-            "100000000",
-            "-c",
-            "8",
-            "-P",
-            "32",
-            "-r",
-            "20000",
+            "-p", str(node.port),
+            "-n", "100000000",
+            "-c", "8",
+            "-P", "32",
+            "-r", "20000",
             "-q",
             "SET",
             f"{slot_tag}storm:__rand_int__",
             "__rand_int__",
-        )
+        )  # fmt: skip
 
     def __enter__(self) -> None:
         self._process = subprocess.Popen(

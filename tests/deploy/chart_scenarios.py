@@ -187,7 +187,8 @@ def rotate_cluster_secret(trial: ClusterUnderTest) -> None:
 def rotate_certificates(trial: ClusterUnderTest) -> None:
     """The certificate is renewed, and its CA is replaced."""
     release = _release(trial)
-    old, new = both = release.authorities
+    both = release.authorities
+    old, new = both
     serials = {info["tls_server_cert_serial"] for info in trial.info_of_all_nodes("tls")}
     with _assert_no_disruption(trial):
         _rotate(trial, "tls", {"tls.key": "invalid"}, "failures")
@@ -253,9 +254,9 @@ def dependency(trial: ClusterUnderTest) -> None:
     with ExitStack() as exits:
         directory = Path(exits.enter_context(TemporaryDirectory()))
         parent = create_parent_chart(directory, "cache", "sessions")
-        cache, sessions = releases = [
-            _release(trial).second_deployment(parent, alias) for alias in ("cache", "sessions")
-        ]
+        cache = _release(trial).second_deployment(parent, "cache")
+        sessions = _release(trial).second_deployment(parent, "sessions")
+        releases = [cache, sessions]
         for release in releases:
             exits.callback(release.uninstall)
         setup = Setup(2, 0, has_tls=trial.deployment.setup.has_tls)

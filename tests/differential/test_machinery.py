@@ -71,12 +71,7 @@ COMPARATOR_CASES = [
     (match_unordered, ARRAY_AB, array(bulk("a"), bulk("a")), False),
     (match_unordered, ARRAY_AB, Reply(b"~", ARRAY_AB.value), False),
     (match_unordered, error("ERR a"), error("ERR b"), False),
-    (
-        match_unordered_pairs,
-        array(*ARRAY_AB.items, *ARRAY_BA.items),
-        array(*ARRAY_BA.items, *ARRAY_AB.items),
-        True,
-    ),
+    (match_unordered_pairs, PAIRS, SAME_PAIRS, True),
     (match_unordered_pairs, ARRAY_AB, ARRAY_BA, False),
     (match_type, bulk("a"), bulk("b"), True),
     (match_type, bulk("a"), bulk(None), False),

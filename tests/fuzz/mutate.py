@@ -36,50 +36,15 @@ _INLINE_COMMANDS: Final = (
     b"\n", b"  \r\n",
 )  # fmt: skip
 _MALFORMED_FRAGMENTS: Final = (
-    b"*1\r\n",
-    b"*0\r\n",
-    b"*-1\r\n",
-    b"*-5\r\n",
-    b"*abc\r\n",
-    b"*2147483648\r\n",
-    b"*2147483648\r\n",
-    b"$-1\r\n",
-    b"$0\r\n\r\n",
-    b"$5\r\n",
-    b"$abc\r\n",
-    b"$99999999999\r\n",
-    b"$536870913\r\n",
-    b":1\r\n",
-    b"+OK\r\n",
-    b"-ERR\r\n",
-    b"%1\r\n",
-    b"_\r\n",
-    b"#t\r\n",
-    b"~1\r\n",
-    b"*1\r\n*1\r\n",
-    b"\x00",
-    b"\xff" * 8,
-    b"\r",
-    b"\n",
-    b"\r\n",
-    b"*",
-    b"$",
+    b"*1\r\n", b"*0\r\n", b"*-1\r\n", b"*-5\r\n", b"*abc\r\n", b"*2147483648\r\n",
+    b"*2147483648\r\n", b"$-1\r\n", b"$0\r\n\r\n", b"$5\r\n", b"$abc\r\n", b"$99999999999\r\n",
+    b"$536870913\r\n", b":1\r\n", b"+OK\r\n", b"-ERR\r\n", b"%1\r\n", b"_\r\n", b"#t\r\n",
+    b"~1\r\n", b"*1\r\n*1\r\n", b"\x00", b"\xff" * 8, b"\r", b"\n", b"\r\n", b"*", b"$",
     b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n",
-)
+)  # fmt: skip
 _INSERTIONS: Final = (
-    b"\r",
-    b"\n",
-    b"\r\n",
-    b"\x00",
-    b"*",
-    b"$",
-    b"-",
-    b"9",
-    b" ",
-    b'"',
-    b"'",
-    b"\\x",
-)
+    b"\r", b"\n", b"\r\n", b"\x00", b"*", b"$", b"-", b"9", b" ", b'"', b"'", b"\\x",
+)  # fmt: skip
 INPUT_BYTES_MAX: Final = 8192
 
 

@@ -55,16 +55,12 @@ def digest(client: RawClient) -> bytes:
 def start_server(kind: str, directory: Path, *options: str) -> ServerProcess:
     starter = start_redis if kind == "redis" else start_clustrio
     return starter(
-        "--dir",
-        str(directory),
-        "--enable-debug-command",
-        "yes",
-        "--appendonly",
-        "yes",
-        "--save",
-        "",
+        "--dir", str(directory),
+        "--enable-debug-command", "yes",
+        "--appendonly", "yes",
+        "--save", "",
         *options,
-    )
+    )  # fmt: skip
 
 
 RDB_PREAMBLE_VALUES = ("yes", "no")

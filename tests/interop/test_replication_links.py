@@ -302,17 +302,12 @@ def test_replication_works_over_tls_and_tls_port_rejects_plaintext(
     authority.cert_pem.write_to_path(ca)
     authority.issue_cert("127.0.0.1", "localhost").private_key_and_cert_chain_pem.write_to_path(own)
     files = (
-        "--tls-cert-file",
-        str(own),
-        "--tls-key-file",
-        str(own),
-        "--tls-ca-cert-file",
-        str(ca),
-        "--tls-replication",
-        "yes",
-        "--repl-diskless-sync",
-        diskless,
-    )
+        "--tls-cert-file", str(own),
+        "--tls-key-file", str(own),
+        "--tls-ca-cert-file", str(ca),
+        "--tls-replication", "yes",
+        "--repl-diskless-sync", diskless,
+    )  # fmt: skip
     with ExitStack() as stack:
         reserved_ports = [reserve_port() for _ in range(2)]
         for each in reserved_ports:

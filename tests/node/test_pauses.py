@@ -48,7 +48,8 @@ def test_first_command_table_is_built_in_small_steps_and_then_cached(request_tex
 
 def test_waiting_clients_get_the_command_table_although_the_first_one_disconnects() -> None:
     node = _node_with_scheduler()
-    first, *others = node.connect(), node.connect(), node.connect_resp3(), node.connect()
+    first = node.connect()
+    others = [node.connect(), node.connect_resp3(), node.connect()]
     for client in (first, *others):
         assert client.send(["COMMAND"]) == []
     node.machine.chores["replies"].step(lambda: True)

@@ -25,9 +25,8 @@ from ..support.waiting import wait_for
 pytestmark = pytest.mark.slow
 
 _ALERT_RULES_PATH = Path(__file__).resolve().parents[2] / "tools/deploy/chart/alerts.yml"
-#: Their slots are 13555 and 1044.
-_LOCAL_KEY = "foo5"
-_REMOTE_KEY = "foo2"
+_LOCAL_KEY = "foo5"  # slot 13555
+_REMOTE_KEY = "foo2"  # slot 1044
 _DELETE_REQUEST = b"DELETE /cache/foo5 HTTP/1.1\r\nHost: localhost\r\n\r\n"
 _HEALTH_REQUEST = b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n"
 _PUT_REQUEST_HEAD = b"PUT /cache/k HTTP/1.1\r\nHost: localhost\r\n"

@@ -200,7 +200,8 @@ def test_truth_checker_detects_node_view_with_invented_slot_claim(world: World) 
 
 
 def test_late_packet_checker_detects_role_change_from_stale_packet(world: World) -> None:
-    checker, process, sender = checker_of(world, "late"), *world.processes[:2]
+    checker = checker_of(world, "late")
+    process, sender = world.processes[:2]
     link_id = next(iter(process.core.state.links))
     checker.before_message(process, link_id, ping_of(sender, current_epoch=9))
     checker.after_message(process, link_id, ping_of(sender, current_epoch=9))
@@ -214,10 +215,8 @@ def test_elections_checker_detects_wrong_replica_rank(world: World) -> None:
     replica = replica_of(world, world.processes[0])
     sibling = next(p for p in world.processes if p.myself.is_replica and p is not replica)
     node = replica.core.state.nodes[sibling.node_id]
-    node.replica_of, node.replication_offset = (
-        replica.myself.replica_of,
-        replica.replication_offset() + 1,
-    )
+    node.replica_of = replica.myself.replica_of
+    node.replication_offset = replica.replication_offset() + 1
     report_event(world, "elections", replica, ElectionScheduled(0, 1, 0))
     with pytest.raises(Violation, match="siblings are before it"):
         report_event(world, "elections", replica, ElectionScheduled(0, 0, 0))
@@ -297,7 +296,8 @@ def test_refusals_checker_detects_stale_slots_vote_refusal_without_update(world:
 
 
 def test_reconnects_checker_detects_reconnect_loop(world: World) -> None:
-    checker, process, other = checker_of(world, "reconnects"), *world.processes[:2]
+    checker = checker_of(world, "reconnects")
+    process, other = world.processes[:2]
     order = Outputs(link_actions=(Connect(99, other.node_id, other.ip, 16_379),))
     for _ in range(10):
         checker.on_outputs(process, order)
@@ -365,7 +365,8 @@ def test_minority_checker_detects_write_accepted_long_after_partition(world: Wor
 
 
 def test_slot_owner_checker_reports_unowned_and_doubly_owned_slots(world: World) -> None:
-    checker, first, second = checker_of(world, "slot-owner"), *world.processes[:2]
+    checker = checker_of(world, "slot-owner")
+    first, second = world.processes[:2]
     mask = first.myself.slot_mask
     first.myself.slot_mask = 0
     assert "5461 slots have no owner" in (checker.not_converged_reason() or "")
@@ -380,7 +381,8 @@ def test_slot_owner_checker_reports_node_with_wrong_slot_map(world: World) -> No
 
 
 def test_views_checker_reports_nodes_that_disagree_on_epochs(world: World) -> None:
-    checker, process, other = checker_of(world, "views"), *world.processes[:2]
+    checker = checker_of(world, "views")
+    process, other = world.processes[:2]
     process.core.state.nodes[other.node_id].config_epoch += 1
     assert "n1 sees n2 with epoch" in (checker.not_converged_reason() or "")
     process.core.state.current_epoch += 1

@@ -82,7 +82,8 @@ def _healthy_node(name: str, number: int) -> Node:
     if len(name) == 1:
         node.config_epoch = number
     else:
-        node.flags, node.replica_of = NodeFlag.REPLICA, id_of(name[0])
+        node.flags = NodeFlag.REPLICA
+        node.replica_of = id_of(name[0])
     node.shard_id = id_of(f"{name[0]}0")
     node.placement = Placement(0, 0)
     node.supports_data_history = True

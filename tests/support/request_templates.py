@@ -12,22 +12,9 @@ from .memory_node import START_MS, MemoryNode
 from .raw import encode_command
 
 _NUMBERS = [
-    b"0",
-    b"1",
-    b"-5",
-    b"007",
-    b"+3",
-    b"",
-    b"x",
-    b"12 ",
-    b"1e3",
-    b"9223372036854775806",
-    b"9223372036854775807",
-    b"9223372036854775808",
-    b"-9223372036854775808",
-    b"9" * 20,
-    b"100",
-]
+    b"0", b"1", b"-5", b"007", b"+3", b"", b"x", b"12 ", b"1e3", b"9223372036854775806",
+    b"9223372036854775807", b"9223372036854775808", b"-9223372036854775808", b"9" * 20, b"100",
+]  # fmt: skip
 #: Requests, with k for a key, n for a number, and v for any value.
 REQUEST_TEMPLATES = """
     GET k|GET k|SET k v|SET k v|SET k n|SET k v EX n|SET k v px n|SET k v NX|SET k v KEEPTTL

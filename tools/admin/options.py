@@ -299,7 +299,12 @@ def command_line_with_overrides(options: argparse.Namespace, **changes: object) 
     flags: list[object] = []
     for action in options.parser._actions:
         value = values.get(action.dest, action.default)
-        args = value if isinstance(value, list) else [] if value is None else [value]
+        if value is None:
+            args = []
+        elif isinstance(value, list):
+            args = value
+        else:
+            args = [value]
         args = [redact_credentials(str(arg)).replace("***@", "") for arg in args]
         if not action.option_strings:
             positionals += args

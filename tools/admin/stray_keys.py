@@ -47,7 +47,7 @@ def find_stray_keys(cluster: Cluster, shards: Sequence[DurableShard]) -> list[Pr
 
 def _foreign_slots_with_keys(node: Member) -> SlotSet:
     owned = node.nodes_line.slots
-    foreign = node.nodes_line.slots.complement()
+    foreign = owned.complement()
     # Test the permission with one slot, because thousands of denials would flood the ACL log.
     key_counts_by_slot(node, [0])
     if len(owned) < len(foreign) and _has_only_keys_of_own_slots(node):

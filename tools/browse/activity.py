@@ -289,12 +289,13 @@ def _miss_ratio_summary(samples: Sequence[NodeInfoSample], evicted_per_second: i
     curve = combine_curves(filter(None, (parse_curve(each.info) for each in samples)))
     reads = total("keyspace_hits") + total("keyspace_misses")
     note = "The miss ratio curve requires a Clustrio server with maxmemory set and enough reads."
+    ratio = None
+    if curve:
+        ratio = curve.current_miss_ratio
+    elif reads:
+        ratio = total("keyspace_misses") / reads
     return {
-        "ratio": curve.current_miss_ratio
-        if curve
-        else total("keyspace_misses") / reads
-        if reads
-        else None,
+        "ratio": ratio,
         "curve": curve.points if curve else None,
         "curve_bytes": curve.memory_bytes if curve else None,
         "used_bytes": total("used_memory"),

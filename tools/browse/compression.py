@@ -92,8 +92,9 @@ class CompressionEstimate:
         self._warnings: list[str] = []
         #: The keys to read, in random order. None until the memory sample is complete.
         self._pending_keys: deque[WeightedKey] | None = None
-        #: The current memory of all keys, and of those that may be stored inline.
+        #: The current memory of all keys.
         self._all_keys_memory_bytes = 0.0
+        #: The current memory of the keys that may be stored inline.
         self._inline_candidate_bytes = 0.0
         self._sampled_values: list[_SampledValue] = []
         self._read_bytes = 0

@@ -50,13 +50,11 @@ _IDLE_TIME_METRIC: Final = AccessMetric("idle_s", "IDLETIME", range(_DAY_S, 2**6
 
 
 def access_metric_for_policy(policy: str) -> AccessMetric:
-    return (
-        _READ_COUNT_METRIC
-        if "adaptive" in policy
-        else _LFU_METRIC
-        if "lfu" in policy
-        else _IDLE_TIME_METRIC
-    )
+    if "adaptive" in policy:
+        return _READ_COUNT_METRIC
+    if "lfu" in policy:
+        return _LFU_METRIC
+    return _IDLE_TIME_METRIC
 
 
 @frozen

@@ -131,5 +131,10 @@ def _merge_rare_segments(siblings: Counter[str], *, is_first: bool) -> dict[str,
     stems = Counter(rare.values())
     for name, stem in rare.items():
         is_common = stems[stem] >= max(3, len(rare) / _DISTINCT_SEGMENTS_MAX)
-        names[name] = stem if is_common else "*" if is_first else f"{name[0]}*"
+        if is_common:
+            names[name] = stem
+        elif is_first:
+            names[name] = "*"
+        else:
+            names[name] = f"{name[0]}*"
     return names

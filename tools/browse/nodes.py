@@ -104,7 +104,7 @@ class Node(Connection):
         self.lock = threading.RLock()
         self._rate_limit_lock = threading.Lock()
         self._batch_count = 0
-        #: Both stay false until the second idle check.
+        #: `_is_idle` and `_is_busy` both stay false until the second idle check.
         self._is_idle = False
         self._is_busy = False
         self._idle_checked_at_s = 0.0
@@ -255,7 +255,8 @@ class NodePool:
         except ReplyError as refusal:
             if asked.last_error is not None or self.is_cluster or refusal.error_code == "NOAUTH":
                 raise
-            self.members = self.primaries = [asked]
+            self.members = [asked]
+            self.primaries = self.members
             return
         if self.seeds[1:] and len(lines) == 1 and not myself_line(lines).slots:
             raise AdminError(f"{asked.address} is not in the cluster", "see 'clustrio status'")

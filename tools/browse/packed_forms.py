@@ -97,7 +97,7 @@ def _length_prefixed(text: bytes) -> bytes:
 
 
 def _encode_hash_or_set(texts: Sequence[bytes], has_values: bool) -> bytes | None:
-    count = len(texts) // (1 + has_values)
+    count = len(texts) // 2 if has_values else len(texts)
     longest = max(map(len, texts))
     if (
         not has_values

@@ -140,7 +140,7 @@ class DataView:
                 return self._read_only_state_json()
             case "database", {"number": int(number)} if number >= 0:
                 old = self.nodes
-                new = NodePool(self.nodes.seeds, self.nodes.connection_options, int(number))
+                new = NodePool(old.seeds, old.connection_options, int(number))
                 new.refresh()
                 self._use_node_pool(new)
                 old.close()

@@ -113,7 +113,8 @@ class OutcomeReportingClient:
             return link
         try:
             with trio.fail_after(self._timeout_s):
-                link = self._links[address] = await self._connect(*address)
+                link = await self._connect(*address)
+                self._links[address] = link
         except (OSError, trio.BrokenResourceError, trio.TooSlowError) as failure:
             await self._refresh_slot_map(address)
             raise NotExecutedError(f"cannot connect: {type(failure).__name__}") from None

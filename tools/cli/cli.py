@@ -140,8 +140,13 @@ def _run_session(address: Address, access: ConnectionOptions, options: argparse.
         follows_redirects=not options.no_redirects,
         notify=print_notice,
     )
-    output_format = "json" if options.json else "raw" if options.raw else "pretty"
-    if not (options.json or options.raw or options.no_raw):
+    if options.json:
+        output_format = "json"
+    elif options.raw:
+        output_format = "raw"
+    elif options.no_raw:
+        output_format = "pretty"
+    else:
         output_format = "tables" if sys.stdout.isatty() else "raw"
     session = Shell(client, output_format)
     try:

@@ -110,7 +110,9 @@ def _require_field(parts: dict[bytes, TypedReply], name: bytes) -> TypedReply:
 
 def _search_table(args: Sequence[bytes], reply: TypedReply) -> Table:
     is_search = args[0] == b"FT.SEARCH"
-    columns = (["key", "score"] if b"WITHSCORES" in args[3:] else ["key"]) if is_search else []
+    columns = []
+    if is_search:
+        columns = ["key", "score"] if b"WITHSCORES" in args[3:] else ["key"]
     if _UNSUPPORTED_SEARCH_OPTIONS.intersection(args[3:]):
         raise _NotTabularError
     read = _parse_resp3_documents if reply.type_byte == b"%" else _parse_resp2_documents

@@ -139,15 +139,15 @@ class _KeyStatsCollector(SnapshotSink):
         elements = element_count(value)
         names = VALKEY_TYPE_NAMES if is_valkey_version(self.rdb_version) else TYPE_NAMES
         entry = KeyEntry(
-            size,
-            database,
-            key,
-            name,
-            names[type_number],
-            elements,
-            expire_at_ms,
-            idle_s,
-            frequency,
+            size_bytes=size,
+            database=database,
+            key=key,
+            type_name=name,
+            encoding=names[type_number],
+            element_count=elements,
+            expire_at_ms=expire_at_ms,
+            idle_s=idle_s,
+            lfu_frequency=frequency,
         )
         self._add_key(entry)
 

@@ -133,7 +133,8 @@ def count_changes(ports: Sequence[int], password: str | None, own: object) -> Ch
                 other_count += sum(int(stats.get(name, 0)) for name in _LOST_DATA_FIELDS)
                 is_empty &= ":keys=" not in info
     except (OSError, CallError):
-        own, is_empty = object(), False  # The result is unequal to any other.
+        own = object()  # Makes the result unequal to any other.
+        is_empty = False
     return Changes(data_count, other_count, own, is_empty, ports, password)
 
 

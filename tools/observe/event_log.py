@@ -421,15 +421,14 @@ class EventLog:
         node.failover_successor = None
         why = "replaced" if was_primary else "sibling"
         if fields["reason"] == "COMMAND":
-            # To take over the slots of a lost shard, a node briefly replicates that shard's
-            # primary.
-            why = (
-                "ordered"
-                if self.cluster_plan is None
-                else "planned"
-                if primary.is_responsive
-                else "sibling"
-            )
+            if self.cluster_plan is None:
+                why = "ordered"
+            elif primary.is_responsive:
+                why = "planned"
+            else:
+                # To take over the slots of a lost shard, a node briefly replicates that shard's
+                # primary.
+                why = "sibling"
         return [_make_event(t, "role", n=node.number, of=primary.number, why=why)]
 
     def _on_slot_owner_changed(self, t: float, by: KnownNode, fields: ReportFields) -> list[Event]:

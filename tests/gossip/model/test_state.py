@@ -87,7 +87,8 @@ def give_slot_two_owners(state: ClusterState) -> None:
 def make_slot_owner_a_replica(state: ClusterState) -> None:
     state.assign_slots(1, state.nodes[id_of("b")])
     node = state.nodes[id_of("b")]
-    node.flags, node.replica_of = NodeFlag.REPLICA, id_of("a")
+    node.flags = NodeFlag.REPLICA
+    node.replica_of = id_of("a")
 
 
 def set_both_role_flags(state: ClusterState) -> None:
@@ -189,7 +190,8 @@ def test_memory_does_not_grow_while_slots_move_one_at_a_time() -> None:
             state.assign_slots(1 << slot, target)
             for node in (source, target):
                 # A node converts the bitmaps in packets, and formats them for nodes.conf.
-                bitmap_to_mask(node.slots), format_slots(node.slots)
+                bitmap_to_mask(node.slots)
+                format_slots(node.slots)
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

@@ -47,7 +47,8 @@ def test_voter_only_endorses_claim_that_it_has_recorded(is_newer: bool) -> None:
     state = world.sims["A"].core.state
     slots = 1 << 16383
     epoch = world.sims["A"].view_of("C").config_epoch
-    state.current_epoch = state.myself.config_epoch = epoch + is_newer
+    state.current_epoch = epoch + 1 if is_newer else epoch
+    state.myself.config_epoch = state.current_epoch
     state.assign_slots(slots, state.myself)
     state.slot_record = SlotRecord(gains=(Gain("", slots, epoch),))
     number = start_poll(world)

@@ -46,7 +46,8 @@ class FormerOwner(ClusteredNode):
         self.serve()
         for key in KEYS:
             assert self.call("SET", key, 1) == "OK"
-        self.storage = self.machine.persistence.set_aside_files = FakeFiles()
+        self.storage = FakeFiles()
+        self.machine.persistence.set_aside_files = self.storage
         self.machine.replication.add_unstreamed_writes_to_offset()
         lineage = self.machine.replication.lineage
         lineage.branch_tips = HISTORY

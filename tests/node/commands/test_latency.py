@@ -127,7 +127,9 @@ def test_slow_expire_and_eviction_cycles_are_recorded_as_latency_spikes() -> Non
     node.call("SET", "dies", 1, "PX", 10)
     node.advance(20)
     context = node.machine.parts[NodeContext]
-    context.timer_ns = context.chores.timer = count(step=25_000_000).__next__
+    timer = count(step=25_000_000).__next__
+    context.timer_ns = timer
+    context.chores.timer = timer
     node.tick()
     node.call("CONFIG", "SET", "maxmemory", 1)
     node.tick()

@@ -159,7 +159,8 @@ def test_monitor_clients_receive_same_lines_until_reset_or_disconnect() -> None:
     node.call("PING")
     assert take_monitor_lines(first) == take_monitor_lines(second) != []
     first.send(("RESET",))
-    take_monitor_lines(first), take_monitor_lines(second)
+    take_monitor_lines(first)
+    take_monitor_lines(second)
     assert Monitors not in first.session.features
     node.call("PING")
     assert take_monitor_lines(first) == []

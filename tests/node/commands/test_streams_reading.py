@@ -54,23 +54,11 @@ def test_xreadgroup_delivers_each_new_entry_to_one_consumer(node: MemoryNode) ->
     ]
     claims = [
         [
-            b"XCLAIM",
-            b"s",
-            b"g",
-            b"a",
-            b"0",
-            b"%d-0" % number,
-            b"TIME",
-            NOW_MS_ARG,
-            b"RETRYCOUNT",
-            b"1",
-            b"FORCE",
-            b"JUSTID",
-            b"LASTID",
-            b"2-0",
+            b"XCLAIM", b"s", b"g", b"a", b"0", b"%d-0" % number, b"TIME", NOW_MS_ARG,
+            b"RETRYCOUNT", b"1", b"FORCE", b"JUSTID", b"LASTID", b"2-0",
         ]
         for number in (1, 2)
-    ]
+    ]  # fmt: skip
     propagated, events = node.take_effects()
     claims[0][-1] = b"1-0"
     set_id = [b"XGROUP", b"SETID", b"s", b"g", b"2-0", b"ENTRIESREAD", b"2"]

@@ -126,7 +126,8 @@ def test_compiled_store_matches_pure_store_on_random_calls(
     stores = []
     for kind, core in ((PureCoreStore, plain), (CompiledStore, compiled)):
         effects = core.EffectsBase()
-        effects.wants_events = effects.wants_miss_and_new_events = bool(number % 2)
+        effects.wants_events = bool(number % 2)
+        effects.wants_miss_and_new_events = effects.wants_events
         stores.append(kind(core.ClockBase(1000), effects, core.MemoryBudget(), number))
     # Only one store compresses, so that the other provides the expected results.
     compressing = stores[number // 2 % 2]

@@ -414,7 +414,7 @@ def test_many_clients_in_one_pass_each_get_their_own_replies() -> None:
         run_pass(plane)
         reply = b"$1\r\n%d\r\n" % round_number
         expected = [reply] * len(many_clients)
-        expected[3] = expected[4] = expected[5] = reply + b"+PONG\r\n"
+        expected[3:6] = [reply + b"+PONG\r\n"] * 3
         assert [client.read_available() for client in many_clients] == expected
     plane.close_all()
     for client in many_clients:

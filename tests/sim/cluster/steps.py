@@ -31,8 +31,9 @@ STANDALONE: dict[str, Any] = CLASSIC_CLUSTER_DIRECTIVES | FAST | {"cluster_enabl
 TAG = "{b}"
 #: The slot of `TAG`, which most scenarios migrate.
 SLOT = key_slot(b"b")
-#: A key in the first slot, and one in the second half of the slots.
+#: A key in the first slot.
 FIRST_SHARD_KEY = "{06S}"
+#: A key in the second half of the slots.
 SECOND_SHARD_KEY = "list"
 #: Longer than any scenario.
 FOREVER_S = 1000
@@ -203,7 +204,9 @@ class Shards:
 
     def add_empty_target_shard(self) -> None:
         cluster = self.cluster
-        self.target, self.replica = added = cluster.add_node(), cluster.add_node()
+        self.target = cluster.add_node()
+        self.replica = cluster.add_node()
+        added = (self.target, self.replica)
         self.wait(lambda: all(node.is_loaded for node in added))
         for node in added:
             for other in cluster.nodes[: cluster.nodes.index(node)]:

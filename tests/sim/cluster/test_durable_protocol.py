@@ -228,7 +228,8 @@ def test_second_member_removal_is_rejected_until_first_is_committed(
 ) -> None:
     cluster = durable(simulate, 1, 3)
     primary = cluster.owner_of_key(KEY)
-    first, second, _ = replicas = primary.replicas
+    replicas = primary.replicas
+    first, second, _ = replicas
     for replica in replicas:
         cluster.hold_packets(primary, replica, 0.3, is_bus=False)
     assert primary.call("CLUSTER", "FORGET", first.node_id) == b"OK"

@@ -10,8 +10,9 @@ from .steps import durable, migrate
 
 pytestmark = pytest.mark.slow
 
-#: A key in slot 0, and a key of the last shard.
+#: A key in slot 0.
 KEY = "{06S}"
+#: A key of the last shard.
 TARGET_KEY = "list"
 
 

@@ -20,7 +20,10 @@ def delete_key_while_target_is_silent(cluster: Cluster, fault: str) -> Task[obje
     cluster.run(6)
     open_slot(source, target)
     assert source.call("MIGRATE", target.ip, 6379, "{b}:1", 0, 1000) == b"OK"  # Opens a connection.
-    target.power_off() if fault == "dead" else target.pause()
+    if fault == "dead":
+        target.power_off()
+    else:
+        target.pause()
     request = ("MIGRATE", target.ip, 6379, KEY, 0, 60_000)
     cluster.spawn(cluster.new_client(60).call_node(source.ip, *request))
     cluster.run(0.1)

@@ -29,18 +29,9 @@ _OTHER_GROUPS: Final = {
     "connection": "ping echo select dbsize mset get",
 }
 _DECLARED_GROUPS: Final = (
-    "string",
-    "generic",
-    "bitmap",
-    "hyperloglog",
-    "list",
-    "set",
-    "hash",
-    "sorted-set",
-    "geo",
-    "stream",
-    "scripting",
-)
+    "string", "generic", "bitmap", "hyperloglog", "list", "set", "hash", "sorted-set", "geo",
+    "stream", "scripting",
+)  # fmt: skip
 #: These commands block, modify data randomly, depend on server internals or keep the server busy.
 _EXCLUDED_COMMANDS: Final = frozenset(
     [

@@ -18,32 +18,10 @@ from .requests import ArgumentGenerator, Command
 from .scripts import FUNCTION_CODE, SCRIPTS
 
 STRING_VALUES: Final = (
-    b"",
-    b"0",
-    b"1",
-    b"-1",
-    b"7",
-    b"10000",
-    b"OK",
-    b"foo",
-    b"foobar",
-    b"ab\x00\xff\r\n",
-    b"9223372036854775807",
-    b"-9223372036854775808",
-    b"9223372036854775808",
-    b"1.5",
-    b"3.0e3",
-    b"1e400",
-    b"inf",
-    b"nan",
-    b"007",
-    b" 1",
-    b"+5",
-    b"x" * 44,
-    b"y" * 45,
-    b"z" * 300,
-    b"-0",
-)
+    b"", b"0", b"1", b"-1", b"7", b"10000", b"OK", b"foo", b"foobar", b"ab\x00\xff\r\n",
+    b"9223372036854775807", b"-9223372036854775808", b"9223372036854775808", b"1.5", b"3.0e3",
+    b"1e400", b"inf", b"nan", b"007", b" 1", b"+5", b"x" * 44, b"y" * 45, b"z" * 300, b"-0",
+)  # fmt: skip
 _FAR_FUTURE_S: Final = 4_000_000_000
 
 #: The values for each argument: first the common ones, and after a slash the rare ones. A name that

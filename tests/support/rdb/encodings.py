@@ -50,19 +50,9 @@ _ZIPLIST_WITH_ALL_ENCODINGS = ziplist(
     b"\x00",
 )
 _EXPECTED_ZIPLIST_VALUES = [
-    b"a",
-    b"b" * 70,
-    b"ccc",
-    b"-257",
-    b"-2147483648",
-    b"-1099511627776",
-    b"-8388608",
-    b"-128",
-    b"0",
-    b"12",
-    b"d" * 300,
-    b"",
-]
+    b"a", b"b" * 70, b"ccc", b"-257", b"-2147483648", b"-1099511627776", b"-8388608", b"-128",
+    b"0", b"12", b"d" * 300, b"",
+]  # fmt: skip
 
 #: Encodings that Redis 7.0 doesn't write, as (name, type number, body, expected value).
 OTHER_VERSION_ENCODINGS: list[tuple[str, int, bytes, Any]] = [

@@ -154,7 +154,8 @@ def stepping(call: Any, step: Callable[[], None]) -> Generator[Any, Any, Any]:
             return end.value
         step()
         try:
-            resume, argument = call.send, (yield request)
+            argument = yield request
+            resume = call.send
         except BaseException as error:
             resume = call.throw
             argument = error

@@ -64,7 +64,8 @@ def test_sentinel_selects_healthy_replica_by_priority_offset_and_run_id(
         address = Address("127.0.0.1", 7001 + number)
         replica = add_replica(turn.state, primary, address, turn.now)
         assert replica is not None
-        replica.link.command_opened_at = replica.info_received_at = turn.now
+        replica.link.command_opened_at = turn.now
+        replica.info_received_at = turn.now
         replica.priority = priority
         replica.replication_offset = offset
         for name, value in overrides.items():

@@ -59,10 +59,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     with open_cluster(options) as cluster:
-        unserved, _ = probed = find_unserved_slots(cluster)
+        unserved, errors = find_unserved_slots(cluster)
         shards = read_durable_shards(cluster)
         stray_keys, warnings = _search_for_stray_keys(cluster, shards)
-        problems = find_problems(cluster, shards, probed=probed) + stray_keys
+        problems = find_problems(cluster, shards, probed=(unserved, errors)) + stray_keys
         jobs = active_migrations(cluster)
         problems += find_unsynced_replicas(cluster)
         layout = read_layout(cluster)

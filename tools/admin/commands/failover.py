@@ -231,7 +231,11 @@ def _replication_offset(node: Member) -> int:
 def _promote(
     cluster: Cluster, failover: _Failover, options: argparse.Namespace, screen: CommandOutput
 ) -> float:
-    args = ["TAKEOVER"] if options.takeover else ["FORCE"] if options.force else []
+    args = []
+    if options.takeover:
+        args = ["TAKEOVER"]
+    elif options.force:
+        args = ["FORCE"]
     started_s = time.monotonic()
     connection = failover.replica.connection
     if not myself_line(read_cluster_nodes(connection)).is_replica:

@@ -52,8 +52,8 @@ def batch_by_size(sizes: Iterable[tuple[bytes, int]]) -> Iterator[dict[bytes, in
     total = 0
     names = 0
     for key, size in sizes:
-        total = total + size
-        names = names + len(key)
+        total += size
+        names += len(key)
         if batch and (
             total > BATCH_BYTES or names > _BATCH_KEY_NAME_BYTES or len(batch) == BATCH_KEYS
         ):
@@ -192,7 +192,7 @@ class Backlog:
         was_reset = False
         for node, old in before.items():
             names, is_reset = diff_command_counters(old, counters[node])
-            used = used | names
+            used |= names
             was_reset = was_reset or is_reset
         if not before or used or was_reset:
             self._last_source_write_at = now

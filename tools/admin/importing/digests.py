@@ -57,7 +57,7 @@ def _digest_string(key: bytes) -> DigestGenerator:
     while True:
         page = as_bytes((yield ("GETRANGE", key, start, start + _STRING_PAGE_BYTES - 1)))
         digest = hash_replies(digest, page)
-        start = start + _STRING_PAGE_BYTES
+        start += _STRING_PAGE_BYTES
         if len(page) < _STRING_PAGE_BYTES:
             return digest
 
@@ -68,7 +68,7 @@ def _digest_list(key: bytes) -> DigestGenerator:
     while True:
         page = as_list((yield ("LRANGE", key, start, start + _PAGE_SIZE - 1)))
         digest = hash_replies(digest, page)
-        start = start + _PAGE_SIZE
+        start += _PAGE_SIZE
         if len(page) < _PAGE_SIZE:
             return digest
 
@@ -81,7 +81,7 @@ def _digest_sorted_set(key: bytes) -> DigestGenerator:
         # Servers format scores differently, and some turn -0 into 0.
         page[1::2] = [float(as_bytes(score)) + 0.0 for score in page[1::2]]
         digest = hash_replies(digest, page)
-        start = start + _PAGE_SIZE
+        start += _PAGE_SIZE
         if len(page) < 2 * _PAGE_SIZE:
             return digest
 

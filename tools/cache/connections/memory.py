@@ -33,8 +33,11 @@ class _NodeLog:
     """Forwards the node's log messages to the `logging` module."""
 
     def __init__(self) -> None:
-        self.debug = self.verbose = self.notice = _LOG.debug
-        self.warning = self.recurring_warning = _LOG.warning
+        self.debug = _LOG.debug
+        self.verbose = _LOG.debug
+        self.notice = _LOG.debug
+        self.warning = _LOG.warning
+        self.recurring_warning = _LOG.warning
 
     def exception(self, text: str, failure: BaseException) -> None:
         _LOG.error(text, exc_info=failure)

@@ -31,11 +31,13 @@ from clustrio.tools.local.shape import HOST
 
 from .settings.scenarios import AWAY_SLOT, IMPORTING_SLOT
 
-#: Serve all pending input, or write the counts to a new file.
+#: Serve all pending input.
 SERVE = b"s"
+#: Write the counts to a new file.
 DUMP_COUNTS = b"d"
-#: Accept one connection, as a TLS client or as the link to a primary.
+#: Accept one connection as a TLS client.
 ACCEPT_TLS = b"t"
+#: Accept one connection as the link to a primary.
 ACCEPT_PRIMARY = b"p"
 PEER_ID: Final = "b" * 40
 _READ_BYTES: Final = 65536

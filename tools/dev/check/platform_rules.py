@@ -16,17 +16,8 @@ _EXEMPT_PATHS: Final = (
 )
 #: Modules that are missing on some systems.
 _UNPORTABLE_MODULES: Final = (
-    "fcntl",
-    "grp",
-    "pty",
-    "pwd",
-    "resource",
-    "termios",
-    "tty",
-    "_winapi",
-    "msvcrt",
-    "winreg",
-)
+    "fcntl", "grp", "pty", "pwd", "resource", "termios", "tty", "_winapi", "msvcrt", "winreg",
+)  # fmt: skip
 #: Only tests may use these: `select` differs between systems, and Linux users have no psutil.
 _TEST_ONLY_MODULES: Final = ("psutil", "select")
 _PLATFORM_DETECTION_NAMES: Final = ("os.name", "platform.system", "sys.platform")

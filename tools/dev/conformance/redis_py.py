@@ -46,21 +46,14 @@ _PYTEST_OPTIONS: Final = (
     "-rfE",
     "--tb=short",
     "--show-capture=no",
-    "-m",
-    _MARKER_EXPRESSION,
-    "-p",
-    "no:clustrio",
-    "-p",
-    "no:pytest_redis",
-    "-p",
-    "no:trio",
-    "-p",
-    "no:cacheprovider",
-    "-o",
-    f"timeout={5 * TIMEOUT_S}",
-    "--redis-cluster-nodes",
-    str(PRIMARY_COUNT),
-)
+    "-m", _MARKER_EXPRESSION,
+    "-p", "no:clustrio",
+    "-p", "no:pytest_redis",
+    "-p", "no:trio",
+    "-p", "no:cacheprovider",
+    "-o", f"timeout={5 * TIMEOUT_S}",
+    "--redis-cluster-nodes", str(PRIMARY_COUNT),
+)  # fmt: skip
 
 
 class ExclusionPlugin:

@@ -324,15 +324,15 @@ class RedisTestSuite:
             "SKIPPED_TESTS": "\n".join(skipped_tests),
         }
         with multi_server.forking_servers(servers_directory) as pipes:
+            if not self._has_real_servers:
+                variables["FORK_PIPES"] = pipes
             done = self._run_tcl_runner(
                 unit,
                 f"{group}/run",
                 "--single",
                 f"/{name}.tcl",
                 "--dont-clean",
-                variables=variables
-                if self._has_real_servers
-                else variables | {"FORK_PIPES": pipes},
+                variables=variables,
             )
         for log in list(servers_directory.glob("*/log.txt")):
             shutil.move(log, self._log_directory / f"{group}-{name}.{log.parent.name}.log")
@@ -359,22 +359,16 @@ class RedisTestSuite:
         return self._run_tcl_runner(
             unit,
             "test_helper",
-            "--single",
-            unit,
-            "--clients",
-            "1",
+            "--single", unit,
+            "--clients", "1",
             "--durable",
-            "--skipfile",
-            str(skipped),
-            "--timeout",
-            str(self._timeout_s),
-            "--baseport",
-            str(self._base_port),
-            "--portcount",
-            str(_PORT_COUNT),
+            "--skipfile", str(skipped),
+            "--timeout", str(self._timeout_s),
+            "--baseport", str(self._base_port),
+            "--portcount", str(_PORT_COUNT),
             *(() if self._includes_slow_tests else ("--tags", "-slow")),
             "--tags",
             "-modules",
             "--dump-logs",
             *(("--tls",) if unit == _TLS_UNIT else ()),
-        )
+        )  # fmt: skip

@@ -94,10 +94,9 @@ class FakeServers:
 
     def _redirect_connections(self, fake: Any, real: Any) -> None:
         def connect(connection: Any) -> Any:
-            connection.host, connection.port = (
-                Server.host,
-                self._server_for(connection._server).port,
-            )
+            server = self._server_for(connection._server)
+            connection.host = Server.host
+            connection.port = server.port
             return real._connect(connection)
 
         def send(connection: Any, *args: Any, **options: Any) -> Any:

@@ -39,7 +39,8 @@ def check_subjectively_down(turn: SentinelTurn, instance: Instance) -> None:
     """Update an instance's S_DOWN state, and emit an event if it changes."""
     is_down = _is_subjectively_down(turn, instance)
     if is_down and instance.sdown_since is None:
-        instance.sdown_since = instance.sdown_changed_at = turn.now
+        instance.sdown_since = turn.now
+        instance.sdown_changed_at = turn.now
         turn.emit_instance_event(LogLevel.WARNING, "+sdown", instance)
     elif not is_down and instance.sdown_since is not None:
         instance.sdown_since = None

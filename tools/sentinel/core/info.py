@@ -103,7 +103,7 @@ def _record_replica_info(turn: SentinelTurn, replica: Replica, fields: dict[str,
 def _on_primary_role_reported(turn: SentinelTurn, replica: Replica) -> None:
     """Handle a replica that reports the primary role, whether or not we promoted it."""
     primary = replica.primary
-    failover = replica.primary.failover
+    failover = primary.failover
     if failover is not None:
         if failover.promoted_replica is replica and failover.stage is FailoverStage.AWAIT_PROMOTION:
             on_promoted(turn, primary, replica)

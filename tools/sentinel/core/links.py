@@ -60,7 +60,8 @@ def on_connection_opened(turn: SentinelTurn, event: ConnectionOpened) -> None:
     setup_commands = [args for args in (_auth_command(turn.state, instance),) if args]
     setup_commands.append(("CLIENT", "SETNAME", name))
     if is_pubsub:
-        link.pubsub_opened_at = link.pubsub_received_at = turn.now
+        link.pubsub_opened_at = turn.now
+        link.pubsub_received_at = turn.now
         for args in setup_commands:
             turn.send_on_pubsub(event.connection, instance, CommandKind.OTHER, *args)
         turn.send_on_pubsub(
@@ -301,7 +302,7 @@ def send_hello_to_all(turn: SentinelTurn, primary: Primary) -> None:
 def on_pong(turn: SentinelTurn, event: ReplyReceived) -> None:
     """Handle a reply to PING. Only some replies count as a sign that the instance is up."""
     instance = event.instance
-    link = event.instance.link
+    link = instance.link
     link.last_ping_reply_at = turn.now
     text = _reply_text(event.reply)
     if text.startswith(("PONG", "LOADING", "MASTERDOWN")):

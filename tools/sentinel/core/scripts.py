@@ -76,7 +76,8 @@ def queue_client_reconfig_script(
 ) -> None:
     """Queue the client reconfiguration script. `role` is "leader" or "observer"."""
     if primary.reconfig_script:
-        old, new = turn.state.announced_address(old), turn.state.announced_address(new)
+        old = turn.state.announced_address(old)
+        new = turn.state.announced_address(new)
         turn.queue_script(
             primary.reconfig_script,
             primary.name,

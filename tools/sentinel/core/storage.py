@@ -172,7 +172,9 @@ _PRIMARY_DIRECTIVES: Final[dict[str, tuple[str, Callable[[str], object]]]] = {
 def load_order_key(tokens: Sequence[str]) -> int:
     """Return a line's sort key: global directives load first, then `monitor`, then the rest."""
     name = tokens[0].lower()
-    return 0 if name in _GLOBAL_DIRECTIVES else 1 if name == "monitor" else 2
+    if name in _GLOBAL_DIRECTIVES:
+        return 0
+    return 1 if name == "monitor" else 2
 
 
 def apply_config_line(state: SentinelState, tokens: Sequence[str], now: int) -> None:

@@ -68,7 +68,8 @@ def _reset_failover_state(turn: SentinelTurn, primary: Primary) -> None:
     primary.odown_since = None
     primary.rebooted_at = None
     primary.expected_leader_id = ""
-    primary.earliest_failover_at = primary.topology_changed_at = turn.now
+    primary.earliest_failover_at = turn.now
+    primary.topology_changed_at = turn.now
     primary.failover_attempts = 0
     primary.we_sent_script_kill = False
     primary.reported_role = "master"

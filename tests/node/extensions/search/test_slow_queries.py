@@ -34,7 +34,8 @@ class InterleavingNode(MemoryNode):
 
     def __init__(self, seed: int) -> None:
         super().__init__()
-        self._random, self.other = Random(seed), self.connect()
+        self._random = Random(seed)
+        self.other = self.connect()
         self.call("FT.CREATE", "i", "SCHEMA", *_SCHEMA.split())
         for key in range(_KEY_COUNT):
             self.write(key)

@@ -103,7 +103,8 @@ def test_target_and_its_replica_equal_source_after_random_writes(
     for _ in range(400):
         for _ in range(3):
             _write(pair.a, rng)
-        pair.b.machine.clock.now_ms = replica.machine.clock.now_ms = pair.a.machine.clock.now_ms
+        pair.b.machine.clock.now_ms = pair.a.machine.clock.now_ms
+        replica.machine.clock.now_ms = pair.a.machine.clock.now_ms
         pair.send_chunk()
     pair.send_all_chunks()
     assert not pair.export.has_unsent_changes

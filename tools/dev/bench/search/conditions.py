@@ -33,7 +33,11 @@ _OTHER_CLIENTS: Final = {
 }
 #: The combined rows run each typical request with every subset of these settings.
 COMBINED: Final = "Combined settings"
-CLUSTER, TLS, AOF, REPLICA = _COMBINED_SETTINGS = ("cluster", "TLS", "AOF", "replica")
+CLUSTER = "cluster"
+TLS = "TLS"
+AOF = "AOF"
+REPLICA = "replica"
+_COMBINED_SETTINGS = (CLUSTER, TLS, AOF, REPLICA)
 _TYPICAL_REQUESTS: Final = {
     "GET": "GET key",
     "SET": f"SET key {VALUE} EX 3600",

@@ -14,8 +14,9 @@ from clustrio.node.commands import load_families
 from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType, parse_arguments
 from clustrio.node.dispatch.registry import CommandSpec, Flag, declared_commands, walk_specs
 
-#: These stand for the number of a request, and for the server's own DUMP of the template.
+#: Stands for the number of a request.
 NUMBER = "NNNN"
+#: Stands for the server's own DUMP of the template.
 PAYLOAD = "PAYLOAD"
 SMALL = "Small data"
 PIPELINED = "Small data, pipelined"

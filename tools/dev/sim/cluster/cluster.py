@@ -79,8 +79,9 @@ class Node(Host):
         self.is_suspended = False
         self._server = None
         self._clock_stopped_at: float | None = None
-        #: Whether the latest process has loaded its files, and when it was started.
+        #: When the latest process was started.
         self.started_at = self.world.now
+        #: Whether the latest process has loaded its files.
         self.is_loaded = False
         self._first_log_index = len(self.world.log)
         self.process = TrioProcess(self, self._main)

@@ -314,7 +314,8 @@ class Node(Peer):
     def _replace_log(self, member: Member) -> None:
         """Replace the log with the result of a full sync, even if the link has been lost since."""
         is_link_up = member.state.is_in_full_sync
-        self.log, self.data = self.full_sync_entries, replay_log(self.full_sync_entries)
+        self.log = self.full_sync_entries
+        self.data = replay_log(self.full_sync_entries)
         end = len(self.log)
         self.written_offset = end
         self.synced_offset = end

@@ -28,7 +28,8 @@ class OpenSlot:
         self._checks = checks
         self.source_anchor = anchor_slot(source)
         self.target_anchor = anchor_slot(target)
-        self._migration = self._batch = checks.new_migration(source, target)
+        self._migration = checks.new_migration(source, target)
+        self._batch = self._migration
         self.writes_on_target: set[bytes] = set()
         self._acknowledged_by_target: set[bytes] = set()
         #: The writes that have ever left the source, even if an outdated successor has them again.

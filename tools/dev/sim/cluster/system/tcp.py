@@ -178,7 +178,9 @@ class Socket(Pollable):
             return
         peer = Socket(listener.process)
         self._peer = peer
-        peer._port, peer.remote_address, peer._peer = listener._port, self.getsockname(), self
+        peer._port = listener._port
+        peer.remote_address = self.getsockname()
+        peer._peer = self
         peer.is_established = True
         listener._backlog.append(peer)
         listener.notify()
