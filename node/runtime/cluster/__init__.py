@@ -1,1 +1,1 @@
-"""The cluster bus, and the connections that move keys and slots."""
+"""The connections of the cluster bus, and the startup of a cluster node."""
