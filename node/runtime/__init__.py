@@ -1,1 +1,1 @@
-"""All I/O of a node: sockets, clocks, files and processes."""
+"""Connects a node to sockets, clocks, files and processes."""
