@@ -14,7 +14,7 @@ from typing import Final, cast
 import psutil
 import pytest
 
-from clustrio.node.client.nodes import parse_info_fields
+from clustrio.node.cluster_client.nodes import parse_info_fields
 from clustrio.node.platforms import USES_LINUX_FEATURES, children
 from clustrio.tools.__main__ import main
 from clustrio.tools.common.wire import LocalConnection
