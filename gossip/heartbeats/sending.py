@@ -91,7 +91,7 @@ def _schedule_pings(turn: GossipTurn) -> None:
     primary = state.nodes.get(primary_id, myself)
     watches_voters = myself.node_id in voters or (primary.ping_sent_at and not primary.is_failing)
     # Each entry has the node, its interval, and whether only a reply to this node counts.
-    schedule = []
+    schedule: list[tuple[Node, int, bool]] = []
     state.heartbeats.schedule = schedule
     for node in state.heartbeats.gossip_order:
         if node in state.membership.unlinked_nodes:

@@ -139,6 +139,16 @@ cdef inline ObjectRef reference_of(Entry *entry) noexcept:
     return reference
 
 
+cdef inline void copy_key_and_value(char *at, Slice key, Slice value, uint32_t flags) noexcept:
+    """Fill the part of an entry after its expiry time. The key may already be in that entry."""
+    cdef uint64_t long_size = key.size
+    if flags & LONG_KEY:
+        memcpy(at, &long_size, 8)
+        at += 8
+    memmove(at, key.at, key.size)
+    memcpy(at + key.size, value.at, value.size)
+
+
 cdef inline size_t entry_size(Entry *entry) noexcept:
     return value_of(entry) + value_size(entry) - <char *>entry
 

@@ -121,7 +121,7 @@ def _syntax_by_module() -> dict[str, list[str]]:
     for line in Path(extensions.__file__).with_name("commands.tsv").read_text().splitlines():
         module, syntax, *_ = [*line.split("\t"), ""]
         if module:
-            commands = []
+            commands: list[str] = []
             modules[module] = commands
         else:
             commands.append(syntax)
