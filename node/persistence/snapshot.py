@@ -396,7 +396,10 @@ class Snapshot:
         try:
             large = self._write_or_queue_key(saver, item) if self._is_selected(item[0]) else None
             if large is not None:
-                (self._write_remaining_chunks if may_change else self._retain_value)(large)
+                if may_change:
+                    self._write_remaining_chunks(large)
+                else:
+                    self._retain_value(large)
         except Exception as failure:
             self._fail(failure)
 

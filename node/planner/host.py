@@ -297,9 +297,10 @@ class NodePlannerHost:
     def execute_step(self, step: Step, reason: str) -> None:
         log = self._context.log
         step_kind = step.kind
-        (log.warning if step_kind in (StepKind.TAKE_OVER, StepKind.REASSIGN_SLOTS) else log.notice)(
-            f"Plan: {reason}."
-        )
+        if step_kind in (StepKind.TAKE_OVER, StepKind.REASSIGN_SLOTS):
+            log.warning(f"Plan: {reason}.")
+        else:
+            log.notice(f"Plan: {reason}.")
         self._last_step = step
         self._step_error = ""
         self.executed_step_count += 1

@@ -159,7 +159,10 @@ def decode_key_untrusted(
             expire_at_ms = cursor.read_unix_time_ms()
             code = cursor.read_byte()
         if code in (opcodes.IDLE, opcodes.FREQUENCY):
-            (cursor.read_length if code == opcodes.IDLE else cursor.read_byte)()
+            if code == opcodes.IDLE:
+                cursor.read_length()
+            else:
+                cursor.read_byte()
             code = cursor.read_byte()
         key = cursor.read_string()
         next(read_value(cursor, code, limits, opcodes.DEFAULT_RDB_VERSION))

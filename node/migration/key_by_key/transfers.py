@@ -157,16 +157,18 @@ class MigrateExchange:
         failure = self._setup_error or failure
         if option == SETTLE_OPTION:
             # A syntax error means that the address belongs to another kind of server after all.
-            failure = None if failure == SYNTAX_ERROR.text.decode() else failure
-            (self._keys_to_discard if failure else transfer.confirmed_keys).extend(
-                self._unsettled_keys
-            )
+            if failure == SYNTAX_ERROR.text.decode():
+                failure = None
+            if failure:
+                self._keys_to_discard.extend(self._unsettled_keys)
+            else:
+                transfer.confirmed_keys.extend(self._unsettled_keys)
             self._unsettled_keys = []
         if failure is None:
-            if option is None:
-                (
-                    self._unsettled_keys if transfer.settles_on_target else transfer.confirmed_keys
-                ).append(key)
+            if option is None and transfer.settles_on_target:
+                self._unsettled_keys.append(key)
+            elif option is None:
+                transfer.confirmed_keys.append(key)
         elif failure == _PAYLOAD_VERSION_ERROR and self._rdb_dialect is RdbDialect.REDIS:
             self._keys_to_resend_as_valkey.append(key)
         elif transfer.error_message is None:

@@ -118,11 +118,10 @@ class SlotSender:
             if job.has_ended:
                 return
             try:
-                await (
-                    self._run_export_job
-                    if job.direction is MigrationDirection.EXPORT
-                    else self._run_import_job
-                )(job)
+                if job.direction is MigrationDirection.EXPORT:
+                    await self._run_export_job(job)
+                else:
+                    await self._run_import_job(job)
             except JobEndedError:
                 pass
             except SlotLinkError as failure:
