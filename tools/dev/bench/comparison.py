@@ -29,7 +29,11 @@ def ratio_to_best(results: SectionResults, case: str, metric: str) -> float:
 
 def format_cost(cost: float) -> str:
     """Format a CPU time or a size with three digits, including trailing zeros."""
-    return f"{cost:,.{2 if cost < 10 else 1 if cost < 100 else 0}f}"
+    if cost < 10:
+        return f"{cost:,.2f}"
+    if cost < 100:
+        return f"{cost:,.1f}"
+    return f"{cost:,.0f}"
 
 
 def comparison_rows(

@@ -38,7 +38,10 @@ def inject_fault(cluster: LocalCluster, fault: str, victim: Node) -> float:
     This excludes the requests that `LocalCluster` sends to the victim beforehand. A dead machine
     requires `run_in_namespace`.
     """
-    (victim.kill if fault == CRASH else victim.pause)()
+    if fault == CRASH:
+        victim.kill()
+    else:
+        victim.pause()
     fault_at_s, _ = cluster.history[-1]
     if fault == DEAD_MACHINE:
         drop_packets(*packets_of([victim.pid]))

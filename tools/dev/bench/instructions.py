@@ -248,7 +248,12 @@ def _prepare_scenario(
         stack.enter_context(counter.new_clients(1, psync, accept))
     stack.enter_context(counter.new_clients(1, scenario.other_client))
     greeting = "" if scenario.is_sent_to_peer else scenario.greeting
-    accept = ACCEPT_TLS if scenario.uses_tls else ACCEPT_PRIMARY if _is_replayed(scenario) else b""
+    if scenario.uses_tls:
+        accept = ACCEPT_TLS
+    elif _is_replayed(scenario):
+        accept = ACCEPT_PRIMARY
+    else:
+        accept = b""
     stack.enter_context(counter.new_clients(clients, greeting, accept))
 
 

@@ -87,7 +87,10 @@ class FakeServers:
 
         def set_attribute(fake: Any, name: str, value: object) -> None:
             if name == "connected" and fake in self._running and value != fake.connected:
-                (Server.heal if value else Server.disconnect)(self._running[fake])
+                if value:
+                    Server.heal(self._running[fake])
+                else:
+                    Server.disconnect(self._running[fake])
             object.__setattr__(fake, name, value)
 
         self._patch.setattr(sys.modules["fakeredis"].FakeServer, "__setattr__", set_attribute)

@@ -401,11 +401,10 @@ class ClusterObserver:
                     now[number] = parse_counters(text)
                     lag_bytes.update(parse_replica_lags(text))
                     hot[number] = parse_hot_keys(text)
-                    (
-                        self._durable_primaries.add
-                        if is_primary_durable(text)
-                        else self._durable_primaries.discard
-                    )(number)
+                    if is_primary_durable(text):
+                        self._durable_primaries.add(number)
+                    else:
+                        self._durable_primaries.discard(number)
                 await trio.sleep(max(_COUNTERS_POLL_ROUND_S / len(owners), _COUNTERS_POLL_PAUSE_S))
             self._replica_lag_bytes = {
                 node.number: lag_bytes[node.port]

@@ -375,4 +375,7 @@ class SoakedCluster:
             time.sleep(self._rng.uniform(0, 0.05))
 
         node = self._rng.choice([source, target])
-        (self._pause if node.index < _LONG_LIVED_NODE_COUNT else self._kill)(node, start)
+        if node.index < _LONG_LIVED_NODE_COUNT:
+            self._pause(node, start)
+        else:
+            self._kill(node, start)

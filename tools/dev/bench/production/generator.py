@@ -323,7 +323,10 @@ class _Generator:
             self._hosts_by_slot[redirect.slot] = [redirect.address.host]
             self._refresh_at_s = self._now_s
             is_immediate = request.redirect_count <= _IMMEDIATE_REDIRECTS_MAX
-            (self._send_to_primary if is_immediate else self._park)(request)
+            if is_immediate:
+                self._send_to_primary(request)
+            else:
+                self._park(request)
         elif error.startswith("TRYAGAIN"):
             self._park(request)
         elif link.is_readonly and error.startswith(_REPLICA_ERRORS):

@@ -136,7 +136,12 @@ def _request(
     spec: CommandSpec, arguments: Sequence[Argument], option: Argument | None, is_large: bool
 ) -> str:
     """Return a request with the required arguments and one option."""
-    times = 2 if _has_repeated_keys(arguments) else 100 if is_large else 1
+    if _has_repeated_keys(arguments):
+        times = 2
+    elif is_large:
+        times = 100
+    else:
+        times = 1
     key_numbers = count()
 
     def value_of(argument: Argument) -> str:

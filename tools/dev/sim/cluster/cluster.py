@@ -127,7 +127,10 @@ class Node(Host):
         """Kill the server, or cut the power, instead of the nth disk operation from now on."""
 
         def crash() -> None:
-            (self.power_off if loses_power else self.kill)()
+            if loses_power:
+                self.power_off()
+            else:
+                self.kill()
             raise ProcessKilled
 
         self.disk.schedule_crash_at_nth_change(number, crash)

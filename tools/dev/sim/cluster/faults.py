@@ -265,7 +265,10 @@ class FaultInjector:
         )
         for each in self._cluster.nodes:
             if each.is_up:
-                (each.power_off if loses_power else each.kill)()
+                if loses_power:
+                    each.power_off()
+                else:
+                    each.kill()
 
     @_register_fault
     def outage(self, node: Node) -> None:

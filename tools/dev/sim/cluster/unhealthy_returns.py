@@ -75,9 +75,15 @@ class UnhealthyReturns:
         cluster = self._cluster
         replicas = node.replicas
         self._faults.nodes_awaiting_restart.append(node)
-        (node.pause if hangs else node.kill)()
+        if hangs:
+            node.pause()
+        else:
+            node.kill()
         cluster.run_until(lambda: any(each.owns_key(tag) for each in replicas), self._failover_s)
-        (node.resume if hangs else node.start)()
+        if hangs:
+            node.resume()
+        else:
+            node.start()
         self._faults.nodes_awaiting_restart.remove(node)
         return cluster.run_until(lambda: node.primary and not node.not_ready_reason, 10)
 
