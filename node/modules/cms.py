@@ -27,6 +27,7 @@ from ...extension import (
 from ...extension.unstable import hash32
 
 _COUNTER_MAX: Final = (1 << 32) - 1
+_TOTAL_COUNT_MAX: Final = (1 << 64) - 1
 _SKETCH_OVERHEAD_BYTES: Final = 240
 _FLOAT32: Final = Struct("f")
 
@@ -57,9 +58,9 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
         counters = self.counters
         indexes = self.counter_indexes(item)
         for index in indexes:
-            count = counters[index] + amount & _COUNTER_MAX
+            count = (counters[index] + amount) & _COUNTER_MAX
             counters[index] = count if count >= amount else _COUNTER_MAX
-        self.total_count = self.total_count + amount & (1 << 64) - 1
+        self.total_count = (self.total_count + amount) & _TOTAL_COUNT_MAX
         return min(map(counters.__getitem__, indexes))
 
     def count(self, item: bytes) -> int:
@@ -112,11 +113,15 @@ def create_by_dimensions(key: Key[CountMinSketch], width: bytes, depth: bytes) -
     return _create(key, *sizes)
 
 
+def _round_to_float32(number: float) -> float:
+    rounded: float = _FLOAT32.unpack(_FLOAT32.pack(number))[0]
+    return rounded
+
+
 def _log10_float32(number: float) -> float:
     """Return log10 in single precision, so that sketches get the same size as in Redis."""
-    rounded = _FLOAT32.unpack(_FLOAT32.pack(number))[0]
-    found: float = _FLOAT32.unpack(_FLOAT32.pack(log10(rounded) if rounded else float("-inf")))[0]
-    return found
+    rounded = _round_to_float32(number)
+    return _round_to_float32(log10(rounded) if rounded else float("-inf"))
 
 
 @command("CMS.INITBYPROB key error:double probability:double", "write denyoom", complexity="O(1)")
@@ -130,7 +135,7 @@ def create_by_probability(key: Key[CountMinSketch], error: bytes, probability: b
         raise _error("invalid overestimation value")
     if chance is None or not 0 < chance < 1:
         raise _error("invalid prob value")
-    quotient = _FLOAT32.unpack(_FLOAT32.pack(_log10_float32(chance) / _log10_float32(0.5)))[0]
+    quotient = _round_to_float32(_log10_float32(chance) / _log10_float32(0.5))
     if isinf(quotient) or isinf(2 / share) or not ceil(quotient):
         raise _error("invalid init arguments")
     return _create(key, ceil(2 / share), ceil(quotient))

@@ -100,7 +100,7 @@ class TopK(Value, name="TopK-TYPE"):
                 self.counts[index] = remaining
             else:
                 self.fingerprints[index] = fingerprint
-                self.counts[index] = self.counts[index] + amount & _UINT32_MAX
+                self.counts[index] = (self.counts[index] + amount) & _UINT32_MAX
             highest = max(highest, self.counts[index])
         if highest < lowest:
             return None
@@ -128,9 +128,8 @@ class TopK(Value, name="TopK-TYPE"):
                 break
             if chance < 1:
                 # Draw the number of failed attempts.
-                drawn = (hash32(item, count * _FINGERPRINT_SEED + index & _UINT32_MAX) + 1) / (
-                    _UINT32_MAX + 2
-                )
+                seed = (count * _FINGERPRINT_SEED + index) & _UINT32_MAX
+                drawn = (hash32(item, seed) + 1) / (_UINT32_MAX + 2)
                 remaining -= int(log(drawn) / log1p(-chance))
             if remaining > 0:
                 count -= 1

@@ -69,8 +69,10 @@ def _read_header(cursor: Cursor) -> tuple[int, int]:
     has_inserted = cursor.read_length()
     if has_inserted > 1:
         raise CorruptDataError("array has an invalid cursor")
+    if not has_inserted:
+        return count, 0
     # Redis stores the cursor minus one, with wraparound.
-    return count, cursor.read_length() + 1 & _INSERT_INDEX_MAX if has_inserted else 0
+    return count, (cursor.read_length() + 1) & _INSERT_INDEX_MAX
 
 
 def _read_element(cursor: Cursor) -> bytes | LongStringHeader:

@@ -225,7 +225,7 @@ def _decompress_gorilla_chunk(
             while kind < 5 and bits.read_unsigned(1):
                 kind += 1
             delta += bits.read_signed(_DELTA_BIT_WIDTHS[kind])
-        time = time + delta & _UINT64_MASK
+        time = (time + delta) & _UINT64_MASK
         series.times.append(time)
         if bits.read_unsigned(1):
             if bits.read_unsigned(1):
