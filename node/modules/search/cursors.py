@@ -122,7 +122,7 @@ def reply_with_first_page(cursor: Cursor) -> list[Any]:
     cursors = active_cursors()
     if len(cursor.unread_rows) > cursor.options.page_size:
         if len(cursors) >= _CURSOR_COUNT_MAX:
-            raise Error(f"Too many cursors allocated: there can be {_CURSOR_COUNT_MAX}", "")
+            raise Error(f"Too many cursors allocated: there can be {_CURSOR_COUNT_MAX}", code="")
         # A read-only client must not be able to cause all keys to be evicted.
         limit_bytes = min(
             _TOTAL_CURSOR_BYTES_MAX, config_get("maxmemory") // 2 or _TOTAL_CURSOR_BYTES_MAX
@@ -158,12 +158,12 @@ def ft_cursor(*arguments: bytes) -> Any:
     _ = args.take("")
     cursor_id = args.take_integer("FT.CURSOR")
     if action not in (b"READ", b"DEL"):
-        raise Error("Unknown subcommand", "")
+        raise Error("Unknown subcommand", code="")
     cursor = active_cursors().get(cursor_id)
     if cursor is None:
         is_read = action == b"READ"
         raise Error(
-            f"Cursor not found, id: {cursor_id}" if is_read else "Cursor does not exist", ""
+            f"Cursor not found, id: {cursor_id}" if is_read else "Cursor does not exist", code=""
         )
     check_permissions(cursor.index_key_prefixes)
     count = args.take_integer("COUNT") if args.accept(b"COUNT") else 0

@@ -147,7 +147,7 @@ def ft_create(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
         ShardBroadcaster(), name
     )  # The index would shadow an alias with this name.
     if not (yield from broadcast_definition_change(b"CREATE", new_definition_id(), name, *args)):
-        raise Error("Index already exists", "")
+        raise Error("Index already exists", code="")
     yield from _index_existing_keys(name)
     return OK
 
@@ -201,7 +201,7 @@ def ft_dropindex(name: bytes, has_documents: bool = False):  # type: ignore[no-u
 def ft_del(call: Call, name: bytes, key: bytes, has_document: bool = False) -> Any:
     """Delete a document, like DEL. Used by redis-py's `ft_del`."""
     if (yield from resolve_and_authorize_index(ShardBroadcaster(), name, trust_local=True)) is None:
-        raise Error(f"{decode_for_display(name)}: no such index", "")
+        raise Error(f"{decode_for_display(name)}: no such index", code="")
     return call("DEL", key)
 
 
@@ -236,12 +236,12 @@ def ft_alter(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     reader = ArgReader(args)
     reader.accept(b"SKIPINITIALSCAN")  # Ignored: all keys are reindexed, including the new fields.
     if not (reader.accept(b"SCHEMA") and reader.accept(b"ADD")):
-        raise Error("ALTER must be followed by SCHEMA ADD", "")
+        raise Error("ALTER must be followed by SCHEMA ADD", code="")
     added = [*reader.take_remaining()]
     index = yield from _fetch_index_summary(name)
     with_parsed_fields(index.schema, ArgReader(added))
     if not (yield from broadcast_definition_change(b"ALTER", name, *added)):
-        raise Error(_UNKNOWN_INDEX_ERROR, "")
+        raise Error(_UNKNOWN_INDEX_ERROR, code="")
     yield from _index_existing_keys(name)
     return OK
 
@@ -283,7 +283,7 @@ def ft_aliasadd(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     """Add an alias for an index."""
     yield from resolve_and_authorize_index(ShardBroadcaster(), alias)
     if ALIAS_METADATA_PREFIX + alias in metadata():
-        raise Error("Alias already exists", "")
+        raise Error("Alias already exists", code="")
     return (yield from ft_aliasupdate(alias, name))
 
 
@@ -293,7 +293,7 @@ def ft_aliasupdate(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     old = yield from resolve_and_authorize_index(ShardBroadcaster(), alias)
     index = yield from _fetch_index_summary(name, "{}: no such index")
     if old is not None and old[NAME_ARG_POSITION] == alias:
-        raise Error("Alias conflicts with an existing index name", "")
+        raise Error("Alias conflicts with an existing index name", code="")
     yield from broadcast_definition_change(b"ALIAS", new_definition_id(), alias, index.name)
     return OK
 
@@ -303,7 +303,7 @@ def ft_aliasdel(alias: bytes):  # type: ignore[no-untyped-def]
     """Delete an alias of an index."""
     yield from resolve_and_authorize_index(ShardBroadcaster(), alias)
     if not (yield from broadcast_definition_change(b"UNALIAS", _WILDCARD_ALIAS_ID, alias)):
-        raise Error("Alias does not exist", "")
+        raise Error("Alias does not exist", code="")
     return OK
 
 
@@ -442,7 +442,7 @@ def ft_info(name: bytes):  # type: ignore[no-untyped-def]
 def _list_shard_tags(index: Index, args: Sequence[bytes]) -> Suspendable[list[bytes]]:
     column = index.column_of(args[0]) if args else None
     if not isinstance(column, TagColumn):
-        raise Error("No such field" if column is None else "Not a tag field", "")
+        raise Error("No such field" if column is None else "Not a tag field", code="")
     return (yield from map_in_batches([*column.postings], encode_lossless))
 
 

@@ -49,10 +49,10 @@ def _parse_profile_args(arguments: Sequence[bytes]) -> tuple[bytes, list[bytes]]
     args = ArgReader(arguments)
     query_type = args.take("FT.PROFILE").upper()
     if query_type not in (b"SEARCH", b"AGGREGATE"):
-        raise Error("No `SEARCH` or `AGGREGATE` provided", "")
+        raise Error("No `SEARCH` or `AGGREGATE` provided", code="")
     args.accept(b"LIMITED")  # Ignored: pattern expansions are never listed.
     if not args.accept(b"QUERY"):
-        raise Error("The QUERY keyword is expected", "")
+        raise Error("The QUERY keyword is expected", code="")
     return query_type, [*args.take_remaining()]
 
 

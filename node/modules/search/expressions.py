@@ -96,7 +96,8 @@ class _ExpressionParser:
 
     def _fail(self) -> NoReturn:
         raise Error(
-            f"Syntax error at offset {self._position} near '{self._text[self._position :]}'", ""
+            f"Syntax error at offset {self._position} near '{self._text[self._position :]}'",
+            code="",
         )
 
     def _peek(self) -> re.Match[str] | None:
@@ -187,7 +188,7 @@ class _ExpressionParser:
         if not self._accept(")"):
             self._fail()
         if len(arguments) not in allowed_arg_counts:
-            raise Error(f"Invalid number of arguments for function '{name}'", "")
+            raise Error(f"Invalid number of arguments for function '{name}'", code="")
         return lambda row: function(*(argument(row) for argument in arguments))
 
 

@@ -358,7 +358,7 @@ def _read_until_all_slots_covered(
     for _ in range(_FANOUT_ATTEMPTS_MAX):
         results = yield from _query_shards(shards, subcommand, name, args)
         if not results:
-            raise Error(missing_error.format(decode_for_display(name)), "")
+            raise Error(missing_error.format(decode_for_display(name)), code="")
         error = coverage_error(each.slot_coverage for each in results)
         if error is None or shards.shard_errors:
             break

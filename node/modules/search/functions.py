@@ -82,9 +82,9 @@ def _format(template: RowValue, *values: RowValue) -> RowValue:
         if found[1] == b"%":
             return b"%"
         if found[1] != b"s":
-            raise Error("Unknown format specifier passed", "")
+            raise Error("Unknown format specifier passed", code="")
         if not texts:
-            raise Error("Not enough arguments for format", "")
+            raise Error("Not enough arguments for format", code="")
         return texts.pop()
 
     return re.sub(rb"(?s)%(.?)", replace, as_text(template))

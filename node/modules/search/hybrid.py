@@ -79,10 +79,12 @@ def _parse_method_clause(
         elif name in parameters:
             parameters[name] = parse_float(value)
         else:
-            raise Error(f"Unknown argument `{decode_for_display(name)}` in {method.decode()}", "")
+            raise Error(
+                f"Unknown argument `{decode_for_display(name)}` in {method.decode()}", code=""
+            )
     for name, number in parameters.items():
         if number is None or not 0 <= number < inf:
-            raise Error(f"Missing or invalid value for {name.decode()}", "")
+            raise Error(f"Missing or invalid value for {name.decode()}", code="")
     return {name: number or 0 for name, number in parameters.items()}, alias
 
 
@@ -94,14 +96,14 @@ def parse_hybrid_request(arguments: Sequence[bytes]) -> HybridRequest:
     """Parse an FT.HYBRID request. Raise Error if it is invalid."""
     args = ArgReader(arguments)
     if not args.accept(b"SEARCH"):
-        raise Error("SEARCH keyword is required", "")
+        raise Error("SEARCH keyword is required", code="")
     plan = Pipeline(SearchRequest(args.take("SEARCH")))
     text_name = _parse_score_alias(args)
     if args.accept(b"SCORER"):
         COMMON_QUERY_OPTION_PARSERS[b"SCORER"](plan.request, args)
     text_name = _parse_score_alias(args) or text_name
     if not args.accept(b"VSIM"):
-        raise Error("VSIM keyword is required", "")
+        raise Error("VSIM keyword is required", code="")
     field = args.take("VSIM").removeprefix(b"@")
     vector = args.take("VSIM")
     vector_parameters, vector_name = _parse_method_clause(args, _VECTOR_SEARCH_METHOD_DEFAULTS)
@@ -146,7 +148,7 @@ def _hybrid_search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[
     text = QueryExecution(index, request)
     metric = get_vector_column(text.search_context, hybrid.vector_field).parameters.metric
     if text.knn_clause is not None:
-        raise Error("Vector expressions are not allowed in FT.HYBRID SEARCH", "")
+        raise Error("Vector expressions are not allowed in FT.HYBRID SEARCH", code="")
     chosen = yield from text.top_matches_by_score(text_count)
     read = make_row_reader(text.search_context, hybrid.pipeline)
     text_rows = [
@@ -155,7 +157,7 @@ def _hybrid_search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[
 
     parameter = decode_lossless(hybrid.query_vector)
     if parameter.startswith("$") and parameter[1:] not in request.query_params_by_name:
-        raise Error(f"No such parameter `{decode_for_display(hybrid.query_vector[1:])}`", "")
+        raise Error(f"No such parameter `{decode_for_display(hybrid.query_vector[1:])}`", code="")
     vector = (
         request.query_params_by_name[parameter[1:]]
         if parameter.startswith("$")

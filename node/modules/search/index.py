@@ -454,5 +454,5 @@ def require_index(name: bytes) -> Index:
     """Like `find_index`, but raise Error if the index doesn't exist."""
     index = find_index(name)
     if index is None:
-        raise Error(f"{decode_for_display(name)}: no such index", "")
+        raise Error(f"{decode_for_display(name)}: no such index", code="")
     return index

@@ -195,7 +195,7 @@ class MissingField(QueryNode):
         if column is None or not column.field.indexes_missing:
             name = decode_for_display(self.field_name)
             raise Error(
-                f"'ismissing' requires field '{name}' to be defined with 'INDEXMISSING'", ""
+                f"'ismissing' requires field '{name}' to be defined with 'INDEXMISSING'", code=""
             )
         return _charge_for_set_scan(search.all_doc_ids) - column.doc_ids
 

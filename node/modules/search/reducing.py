@@ -55,7 +55,7 @@ def _count_distinct(rows: Sequence[Row], name: bytes) -> float:
 def _quantile(rows: Sequence[Row], name: bytes, quantile_arg: bytes) -> RowValue:
     quantile = as_number(quantile_arg)
     if quantile is None or not 0 <= quantile <= 1:
-        raise Error("Percentage must be between 0.0 and 1.0", "")
+        raise Error("Percentage must be between 0.0 and 1.0", code="")
     numbers = sorted(
         number for value in _field_values(rows, name) if (number := as_number(value)) is not None
     )
@@ -70,7 +70,7 @@ def _to_list(rows: Sequence[Row], name: bytes) -> RowValue:
 def _first_value(rows: Sequence[Row], name: bytes, *order: bytes) -> RowValue:
     if order:
         if order[0].upper() != b"BY" or len(order) not in (2, 3):
-            raise Error("Unknown arguments for FIRST_VALUE", "")
+            raise Error("Unknown arguments for FIRST_VALUE", code="")
         by = order[1].removeprefix(b"@")
         ordered = [row for row in rows if row.get(by) is not None]
         is_descending = order[2:] != () and order[2].upper() == b"DESC"
@@ -110,7 +110,7 @@ def parse_reducer(name: bytes, arguments: Sequence[bytes]) -> tuple[Reducer, lis
         raise_unsupported_option(b"REDUCE " + name)
     allowed_arg_counts, function = found
     if len(arguments) not in allowed_arg_counts:
-        raise Error(f"Bad arguments for {name.decode()}: wrong number of arguments", "")
+        raise Error(f"Bad arguments for {name.decode()}: wrong number of arguments", code="")
     # The first argument is a field, with or without `@`.
     field_args = (arg for arg in arguments[1:] if arg.startswith(b"@"))
     fields = [arg.removeprefix(b"@") for arg in (*arguments[:1], *field_args)]

@@ -51,7 +51,7 @@ def _parse_parameters(args: ArgReader) -> dict[str, bytes]:
     """Parse the names and values that follow PARAMS."""
     pairs = args.take_counted_list("PARAMS")
     if len(pairs) % 2 or not pairs:
-        raise Error("Parameters must be specified in PARAM VALUE pairs", "")
+        raise Error("Parameters must be specified in PARAM VALUE pairs", code="")
     return {
         name.decode("utf-8", "surrogateescape"): value
         for name, value in zip(pairs[::2], pairs[1::2], strict=True)
@@ -61,7 +61,7 @@ def _parse_parameters(args: ArgReader) -> dict[str, bytes]:
 def _parse_dialect(request: SearchRequest, args: ArgReader) -> None:
     dialect = args.take_integer("DIALECT")
     if not 1 <= dialect <= 4:
-        raise Error("DIALECT requires a non negative integer >=1 and <= 4", "")
+        raise Error("DIALECT requires a non negative integer >=1 and <= 4", code="")
     if dialect == 1:
         raise_unsupported_option(b"DIALECT 1")
     request.returns_all_json_matches = dialect > 2
@@ -72,9 +72,9 @@ def parse_limit(args: ArgReader) -> tuple[int, int]:
     offset = args.take_integer("LIMIT")
     count = args.take_integer("LIMIT")
     if max(offset, count) > _LIMIT_MAX:
-        raise Error(f"LIMIT exceeds maximum of {_LIMIT_MAX}", "")
+        raise Error(f"LIMIT exceeds maximum of {_LIMIT_MAX}", code="")
     if offset and not count:
-        raise Error("The `offset` of the LIMIT must be 0 when `num` is 0", "")
+        raise Error("The `offset` of the LIMIT must be 0 when `num` is 0", code="")
     return offset, count
 
 
@@ -101,7 +101,7 @@ def _parse_numeric_filter(request: SearchRequest, args: ArgReader) -> None:
     bounds = args.take("FILTER"), args.take("FILTER")
     low, high = (parse_float(each.removeprefix(b"(")) for each in bounds)
     if low is None or high is None:
-        raise Error("Bad lower or upper range", "")
+        raise Error("Bad lower or upper range", code="")
     is_low_exclusive, is_high_exclusive = (each.startswith(b"(") for each in bounds)
     request.filters.append(
         NumericRange(
@@ -166,7 +166,8 @@ def parse_option(
     if option.upper() not in options:
         position = args.position - 1
         raise Error(
-            f"Unknown argument `{decode_for_display(option)}` at position {position} for <main>", ""
+            f"Unknown argument `{decode_for_display(option)}` at position {position} for <main>",
+            code="",
         )
     options[option.upper()](request, args)
 

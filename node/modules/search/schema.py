@@ -61,7 +61,7 @@ class ArgReader:
         """Consume the next argument. `arg_name` names it in the error if it is missing."""
         if not self:
             raise Error(
-                f"Bad arguments for {arg_name}: Expected an argument, but none provided", ""
+                f"Bad arguments for {arg_name}: Expected an argument, but none provided", code=""
             )
         self.position += 1
         return self._args[self.position - 1]
@@ -80,7 +80,8 @@ class ArgReader:
         number = parse_integer(self.take(arg_name))
         if number is None or number < 0:
             raise Error(
-                f"Bad arguments for {arg_name}: Could not convert argument to expected type", ""
+                f"Bad arguments for {arg_name}: Could not convert argument to expected type",
+                code="",
             )
         return number
 
@@ -88,7 +89,8 @@ class ArgReader:
         number = parse_float(self.take(arg_name))
         if number is None:
             raise Error(
-                f"Bad arguments for {arg_name}: Could not convert argument to expected type", ""
+                f"Bad arguments for {arg_name}: Could not convert argument to expected type",
+                code="",
             )
         return number
 
@@ -176,7 +178,7 @@ def parse_schema(args: Sequence[bytes]) -> Schema:
     schema = Schema()
     while not reader.accept(b"SCHEMA"):
         if not reader:
-            raise Error("No schema found", "")
+            raise Error("No schema found", code="")
         schema = _parse_schema_option(schema, reader)
     return with_parsed_fields(schema, reader)
 
@@ -186,14 +188,14 @@ def _parse_schema_option(schema: Schema, reader: ArgReader) -> Schema:
     if option == b"ON":
         kind = reader.take("ON")
         if kind.upper() not in (b"HASH", b"JSON"):
-            raise Error(f"Invalid rule type: {kind.decode('utf-8', 'replace')}", "")
+            raise Error(f"Invalid rule type: {kind.decode('utf-8', 'replace')}", code="")
         return evolve(schema, document_type=kind.upper())
     if option == b"PREFIX":
         return evolve(schema, prefixes=tuple(reader.take_counted_list("PREFIX")) or (b"",))
     if option == b"SCORE":
         score = reader.take_float("SCORE")
         if not 0 <= score <= 1:
-            raise Error("Invalid score: it must be between 0 and 1", "")
+            raise Error("Invalid score: it must be between 0 and 1", code="")
         return evolve(schema, default_score=score)
     if option == b"LANGUAGE":
         if (language := reader.take("LANGUAGE")).lower() != b"english":
@@ -213,7 +215,7 @@ def _parse_schema_option(schema: Schema, reader: ArgReader) -> Schema:
         return schema
     if option in _UNSUPPORTED_OPTIONS or option == b"NOFIELDS":
         raise_unsupported_option(option)
-    raise Error(f"Unknown argument `{option.decode('utf-8', 'replace')}`", "")
+    raise Error(f"Unknown argument `{option.decode('utf-8', 'replace')}`", code="")
 
 
 # --- fields --------------------------------------------------------------------------------------
@@ -222,13 +224,13 @@ def _parse_schema_option(schema: Schema, reader: ArgReader) -> Schema:
 def with_parsed_fields(schema: Schema, reader: ArgReader) -> Schema:
     """Return a copy of the schema with the fields parsed from `reader` added."""
     if not reader:
-        raise Error("Fields arguments are missing", "")
+        raise Error("Fields arguments are missing", code="")
     fields = [*schema.fields]
     while reader:
         field = _parse_field(reader, is_json=schema.document_type == b"JSON")
         if any(each.name == field.name for each in fields):
             name = field.name.decode("utf-8", "replace")
-            raise Error(f"Duplicate field in schema - {name}", "")
+            raise Error(f"Duplicate field in schema - {name}", code="")
         fields.append(field)
     return evolve(schema, fields=tuple(fields))
 
@@ -241,7 +243,7 @@ def _parse_field(reader: ArgReader, *, is_json: bool) -> Field:
     if kind == b"GEOSHAPE":
         raise Error(f"the field type {kind.decode()} is not supported by Clustrio")
     if kind not in _FIELD_TYPES:
-        raise Error(f"Invalid field type for field `{display_name}`", "")
+        raise Error(f"Invalid field type for field `{display_name}`", code="")
     separator = None if is_json or kind != b"TAG" else b","
     field = Field(path, name, kind, tag_separator=separator)
     if kind == b"VECTOR":
@@ -267,7 +269,7 @@ def _parse_separator_option(field: Field, reader: ArgReader) -> Field:
     separator = reader.take("SEPARATOR")
     if len(separator) != 1:
         text = separator.decode("utf-8", "replace")
-        raise Error(f"Tag separator must be a single character. Got `{text}`", "")
+        raise Error(f"Tag separator must be a single character. Got `{text}`", code="")
     return evolve(field, tag_separator=separator)
 
 
@@ -314,11 +316,13 @@ def _parse_vector_parameters(reader: ArgReader) -> VectorParameters:
             raise Error(
                 f"Missing mandatory parameter: cannot create {algorithm.decode()} index without "
                 f"specifying {name.decode()} argument",
-                "",
+                code="",
             )
     dimensions = parse_integer(values[b"DIM"])
     if dimensions is None or not 0 < dimensions <= _DIMENSIONS_MAX:
-        raise Error("Bad arguments for vector similarity DIM: it must be a number up to 32768", "")
+        raise Error(
+            "Bad arguments for vector similarity DIM: it must be a number up to 32768", code=""
+        )
     element_type = values[b"TYPE"].upper()
     metric = values[b"DISTANCE_METRIC"].upper()
     if element_type not in _VECTOR_ELEMENT_TYPES:

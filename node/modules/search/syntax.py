@@ -88,7 +88,7 @@ class QueryParser:
         position = self._position if self._position < len(self._text) else self._last_token_start
         found = _TOKEN_NEAR_ERROR_PATTERN.match(self._text, position)
         near = found[0] if found else ""
-        raise Error(f"Syntax error at offset {position} near {near}", "")
+        raise Error(f"Syntax error at offset {position} near {near}", code="")
 
     # --- characters ------------------------------------------------------------------------------
 
@@ -109,7 +109,7 @@ class QueryParser:
 
     def _lookup_parameter(self, name: str) -> bytes:
         if name not in self._parameters:
-            raise Error(f"No such parameter `{name}`", "")
+            raise Error(f"No such parameter `{name}`", code="")
         return self._parameters[name]
 
     def _resolve_literal_or_parameter(self, token: str) -> bytes:
@@ -288,7 +288,7 @@ class QueryParser:
                 self._fail()
             radius = parse_float(self._resolve_literal_or_parameter(tokens[1]))
             if radius is None or radius < 0:
-                raise Error("Error parsing vector similarity query: invalid radius", "")
+                raise Error("Error parsing vector similarity query: invalid radius", code="")
             return VectorQuery(
                 name, self._resolve_literal_or_parameter(tokens[2]), tokens[2], radius=radius
             )
@@ -356,7 +356,7 @@ class QueryParser:
             self._fail()
         count = parse_integer(self._resolve_literal_or_parameter(tokens[0]))
         if count is None or count < 0:
-            raise Error("Error parsing vector similarity query: invalid K", "")
+            raise Error("Error parsing vector similarity query: invalid K", code="")
         name = _unescape_field_name(tokens[1][1:])
         distance_alias = b"__%b_score" % name
         options = tokens[3:]
@@ -389,11 +389,11 @@ def parse_geo_radius(name: bytes, args: Sequence[bytes]) -> GeoRadius:
     try:
         center = validate_geo_position(longitude, latitude)
     except ValueError:
-        raise Error("Invalid GeoFilter lat/lon", "") from None
+        raise Error("Invalid GeoFilter lat/lon", code="") from None
     if radius is None or radius <= 0:
-        raise Error("Invalid GeoFilter radius", "")
+        raise Error("Invalid GeoFilter radius", code="")
     if args[3].lower() not in METERS_PER_UNIT:
-        raise Error("Invalid GeoFilter unit", "")
+        raise Error("Invalid GeoFilter unit", code="")
     return GeoRadius(name, center, radius, args[3].lower())
 
 

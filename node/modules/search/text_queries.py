@@ -225,7 +225,7 @@ class EmptyStringQuery(WordQuery):
     def match(self, search: SearchContext) -> Set[int]:
         if not any(each.field.indexes_empty for each in search.text_columns(self.fields)):
             raise Error(
-                "Use `INDEXEMPTY` in field creation in order to query for empty strings", ""
+                "Use `INDEXEMPTY` in field creation in order to query for empty strings", code=""
             )
         return super().match(search)
 

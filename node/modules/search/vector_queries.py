@@ -22,7 +22,7 @@ def get_vector_column(search: SearchContext, name: bytes) -> VectorColumn:
     """Return the named vector column. Raise Error if there is none."""
     column = search.index.column_of(name)
     if not isinstance(column, VectorColumn):
-        raise Error(f"Unknown vector field `{decode_for_display(name)}`", "")
+        raise Error(f"Unknown vector field `{decode_for_display(name)}`", code="")
     return column
 
 

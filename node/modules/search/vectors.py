@@ -85,7 +85,7 @@ class VectorColumn:
             raise Error(
                 f"Error parsing vector similarity query: query vector blob size ({len(blob)}) does "
                 f"not match index's expected size ({self.parameters.size_bytes}).",
-                "",
+                code="",
             )
         return self.parse_hash_value(blob)
 
