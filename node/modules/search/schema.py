@@ -69,8 +69,13 @@ class ArgReader:
     def accept(self, *options: bytes) -> bool:
         """Consume the next argument if it is one of `options`, and return whether it was."""
         is_present = bool(self) and self._args[self.position].upper() in options
-        self.position += is_present
+        if is_present:
+            self.position += 1
         return is_present
+
+    def peek_option(self) -> bytes:
+        """Return the next argument in uppercase without consuming it, or b"" if there is none."""
+        return self._args[self.position].upper() if self else b""
 
     def is_next_integer(self) -> bool:
         """Return whether the next argument is a non-negative integer."""
@@ -244,25 +249,19 @@ def _parse_field(reader: ArgReader, *, is_json: bool) -> Field:
         raise Error(f"the field type {kind.decode()} is not supported by Clustrio")
     if kind not in _FIELD_TYPES:
         raise Error(f"Invalid field type for field `{display_name}`", code="")
-    separator = None if is_json or kind != b"TAG" else b","
+    separator = b"," if kind == b"TAG" and not is_json else None
     field = Field(path, name, kind, tag_separator=separator)
     if kind == b"VECTOR":
         field = evolve(field, vector_parameters=_parse_vector_parameters(reader))
-    while reader and (change := _FIELD_OPTIONS.get(_peek(reader))) is not None:
+    while reader.peek_option() in _FIELD_OPTIONS:
         option = reader.take("")
-        types, apply = change
+        types, apply = _FIELD_OPTIONS[option.upper()]
         if kind not in types:
             raise Error(f"{option.decode()} does not belong to a field of type {kind.decode()}")
         field = apply(field, reader)
-    if reader and _peek(reader) in _UNSUPPORTED_OPTIONS:
+    if reader.peek_option() in _UNSUPPORTED_OPTIONS:
         raise_unsupported_option(reader.take(""))
     return field
-
-
-def _peek(reader: ArgReader) -> bytes:
-    arg = reader.take("").upper()
-    reader.position -= 1
-    return arg
 
 
 def _parse_separator_option(field: Field, reader: ArgReader) -> Field:
@@ -277,8 +276,7 @@ def _parse_weight_option(field: Field, reader: ArgReader) -> Field:
     return evolve(field, weight=reader.take_float("WEIGHT"))
 
 
-_ALL_FIELD_TYPES: Final = _FIELD_TYPES
-_SORTABLE_FIELD_TYPES: Final = _FIELD_TYPES[:-1]
+_SORTABLE_FIELD_TYPES: Final = (b"TEXT", b"TAG", b"NUMERIC", b"GEO")
 #: Field options, with the field types that accept them and the functions that apply them.
 _FIELD_OPTIONS: Final[
     Mapping[bytes, tuple[Sequence[bytes], Callable[[Field, ArgReader], Field]]]
@@ -293,9 +291,9 @@ _FIELD_OPTIONS: Final[
     ),
     b"SORTABLE": (_SORTABLE_FIELD_TYPES, lambda field, reader: evolve(field, is_sortable=True)),
     b"UNF": (_SORTABLE_FIELD_TYPES, lambda field, reader: evolve(field, sorts_unnormalized=True)),
-    b"NOINDEX": (_ALL_FIELD_TYPES, lambda field, reader: evolve(field, is_indexed=False)),
+    b"NOINDEX": (_FIELD_TYPES, lambda field, reader: evolve(field, is_indexed=False)),
     b"INDEXEMPTY": ((b"TEXT", b"TAG"), lambda field, reader: evolve(field, indexes_empty=True)),
-    b"INDEXMISSING": (_ALL_FIELD_TYPES, lambda field, reader: evolve(field, indexes_missing=True)),
+    b"INDEXMISSING": (_FIELD_TYPES, lambda field, reader: evolve(field, indexes_missing=True)),
 }
 
 
