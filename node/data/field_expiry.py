@@ -96,12 +96,15 @@ class FieldExpiryCycle:
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
         # Both run in each step, so that neither can starve the other.
-        has_more = self._expire_due_fields(is_time_up) | self._sweep_stale_index_entries(is_time_up)
+        has_more_to_expire = self._expire_due_fields(is_time_up)
+        has_more_to_sweep = self._sweep_stale_index_entries(is_time_up)
         self._keyspace.measure_field_ttl_index()
-        return has_more
+        return has_more_to_expire or has_more_to_sweep
 
     def _expire_due_fields(self, is_time_up: Callable[[], bool]) -> bool:
-        for db in self._keyspace.existing_databases() if self._may_run() else ():
+        if not self._may_run():
+            return False
+        for db in self._keyspace.existing_databases():
             while _has_fields_to_expire(db):
                 if (key := db.volatile_hashes.pop_next()) is not None:
                     self._expire_fields_of_key(db, key)

@@ -58,21 +58,19 @@ class ShardStorage:
         self._boot_id = boot_id
         fields = _fields_with_prefix(conf_vars, _MEMBER_KEY_PREFIX)
         self.hard_state: HardState | None = parse_hard_state(fields) if fields else None
-        self.shard_id = conf_vars.get(_SHARD_ID_KEY, _EMPTY_VALUE_PLACEHOLDER).removeprefix(
-            _EMPTY_VALUE_PLACEHOLDER
-        )
+        saved_shard_id = conf_vars.get(_SHARD_ID_KEY, _EMPTY_VALUE_PLACEHOLDER)
+        self.shard_id = saved_shard_id.removeprefix(_EMPTY_VALUE_PLACEHOLDER)
         self.witness_states: dict[str, WitnessState] = {}
-        for shard_id in {
+        witnessed_shard_ids = {
             name.split("/")[1] for name in conf_vars if name.startswith(_WITNESS_KEY_PREFIX)
-        }:
+        }
+        for shard_id in witnessed_shard_ids:
             self.witness_states[shard_id] = parse_witness_state(
                 _fields_with_prefix(conf_vars, f"{_WITNESS_KEY_PREFIX}{shard_id}/")
             )
+        saved_boot_id = conf_vars.get(_BOOT_ID_KEY, _EMPTY_VALUE_PLACEHOLDER)
         #: Whether the host has crashed since the state was saved, which may have truncated the AOF.
-        self.has_machine_crashed = conf_vars.get(_BOOT_ID_KEY, _EMPTY_VALUE_PLACEHOLDER) not in (
-            _EMPTY_VALUE_PLACEHOLDER,
-            boot_id,
-        )
+        self.has_machine_crashed = saved_boot_id not in (_EMPTY_VALUE_PLACEHOLDER, boot_id)
 
     def store_hard_state(self, hard_state: HardState, shard_id: str, *, is_synced: bool) -> None:
         """Store a member's hard state. `is_synced` means that its AOF survives a power failure."""
@@ -80,9 +78,8 @@ class ShardStorage:
         self._nodes_conf_vars[_SHARD_ID_KEY] = shard_id or _EMPTY_VALUE_PLACEHOLDER
         if hard_state.min_log_position.term:
             self._nodes_conf_vars.pop(_HAS_FORMER_SHARD_LOG_KEY, None)
-        self._nodes_conf_vars[_BOOT_ID_KEY] = (
-            _EMPTY_VALUE_PLACEHOLDER if is_synced else self._boot_id or _EMPTY_VALUE_PLACEHOLDER
-        )
+        boot_id = "" if is_synced else self._boot_id
+        self._nodes_conf_vars[_BOOT_ID_KEY] = boot_id or _EMPTY_VALUE_PLACEHOLDER
         self._update_checksum()
 
     def witness_state(self, shard_id: str) -> WitnessState:
@@ -132,10 +129,10 @@ class ShardStorage:
         return parse_number(self._nodes_conf_vars.get(_PROMISED_TERM_KEY, "0"))
 
     def _store_fields(self, prefix: str, fields: Iterable[str]) -> None:
-        names = iter(fields)
-        self._nodes_conf_vars.update(
-            (prefix + name, value) for name, value in zip(names, names, strict=True)
-        )
+        """Store `fields`, in which names and values alternate."""
+        remaining = iter(fields)
+        for name, value in zip(remaining, remaining, strict=True):
+            self._nodes_conf_vars[prefix + name] = value
 
     def _update_checksum(self) -> None:
         if (checksum := _checksum_of(self._nodes_conf_vars)) is not None:
@@ -153,6 +150,7 @@ def _checksum_of(conf_vars: Mapping[str, str]) -> str | None:
 
 
 def _fields_with_prefix(conf_vars: dict[str, str], prefix: str) -> list[str]:
+    """Return alternating names and values, with the prefix removed from the names."""
     return [
         field
         for name, value in conf_vars.items()

@@ -96,8 +96,9 @@ class SuspendedCommands:
         self._clients = clients
         self._gate = gate
         self._executor: Executor | None = None
-        #: The memory held by each suspended command, and the total. They share a single limit.
+        #: The memory held by each suspended command.
         self._held_bytes_by_command: dict[_Coroutine, int] = {}
+        #: The sum over all suspended commands, which share a single limit.
         self._total_held_bytes = 0
         self._holds = holds
         #: Resume the commands whose jobs ended during a pause, or while their keys were moving.
@@ -118,23 +119,22 @@ class SuspendedCommands:
         self,
         session: Session,
         generator: Generator[Any, Any, Any],
-        turn: Callable[[], AbstractContextManager[None]],
+        make_scope: Callable[[], AbstractContextManager[None]],
         reply: Callable[[Any], bytes],
     ) -> bytes:
         """Run a generator up to its first `yield`, and schedule the rest.
 
-        `turn` returns the context manager for each section that runs in the event loop.
+        `make_scope` returns the context manager for each section that runs in the event loop.
         """
-        coroutine = _Coroutine(generator, turn, reply, self._context.keyspace.effects)
+        coroutine = _Coroutine(generator, make_scope, reply, self._context.keyspace.effects)
         # Steps limit how long other clients wait, so they are only renewed if the command can
         # actually yield to other clients.
         renews = session.may_block
         job = coroutine.resume(None, None, self._total_held_bytes if renews else None)
         while isinstance(job, ThreadJob) and (self._executor is None or not session.may_block):
             # In a transaction or script, run the job inline, blocking all clients.
-            job = coroutine.resume(
-                *_run_job_inline(job), self._total_held_bytes if renews else None
-            )
+            result, failure = _run_job_inline(job)
+            job = coroutine.resume(result, failure, self._total_held_bytes if renews else None)
         if isinstance(job, bytes):
             return job
         if self._executor is None or not session.may_block:

@@ -71,7 +71,8 @@ class LiveSettings:
             self._config.on_change(name, hook)
 
     def _on_port_change(self) -> str | None:
-        if self._config.cluster_enabled and self._config.port != self._bound_hosts_and_port[1]:
+        _, bound_port = self._bound_hosts_and_port
+        if self._config.cluster_enabled and self._config.port != bound_port:
             return (
                 "the port of a running cluster node cannot be changed, because other nodes use it "
                 "to reach the node"
@@ -123,9 +124,9 @@ class LiveSettings:
 
 def reserved_descriptors(machine: Machine) -> int:
     """Return the number of descriptors reserved for purposes other than clients."""
-    reserved = RESERVED_DESCRIPTORS + (
-        _RESERVED_HTTP_DESCRIPTORS if machine.config.http_port else 0
-    )
+    reserved = RESERVED_DESCRIPTORS
+    if machine.config.http_port:
+        reserved += _RESERVED_HTTP_DESCRIPTORS
     if machine.cluster is None:
         return reserved
     from .cluster.bus import UNIDENTIFIED_LINKS_MAX
@@ -150,9 +151,8 @@ def max_unidentified_bus_links(machine: Machine) -> int:
 
     assert machine.cluster is not None
     requested = machine.config.maxclients + reserved_descriptors(machine)
-    left = UNIDENTIFIED_LINKS_MAX - (requested - sockets.raise_descriptor_limit(requested))
+    shortfall = requested - sockets.raise_descriptor_limit(requested)
+    left = UNIDENTIFIED_LINKS_MAX - shortfall
     # A member's link starts out unidentified, and already has a descriptor reserved.
-    return min(
-        UNIDENTIFIED_LINKS_MAX,
-        max(left, _UNIDENTIFIED_BUS_LINKS_MIN, len(machine.cluster.core.view.nodes)),
-    )
+    members = len(machine.cluster.core.view.nodes)
+    return min(UNIDENTIFIED_LINKS_MAX, max(left, _UNIDENTIFIED_BUS_LINKS_MIN, members))
