@@ -45,7 +45,8 @@ async def read_value(open_cache: CacheState, name: str, default: object, declare
         tags = {tag: await store.tag_generation(tag, is_tracked=False) for tag in entry.body.tags}
     except UnavailableError:
         return default
-    return default if (value := usable_value(entry, tags, codec)) is UNUSABLE else value
+    value = usable_value(entry, tags, codec)
+    return default if value is UNUSABLE else value
 
 
 def read_value_directly(store: Store, name: str, declared: Any) -> object:

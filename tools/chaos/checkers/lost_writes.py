@@ -6,6 +6,7 @@ acknowledged writes count as lost. Unreadable keys are reported but not checked,
 differ between the nodes of a cluster that didn't recover in time.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
@@ -43,12 +44,16 @@ class LostWrite:
     operation: Operation
     excusing_window: LossWindow | None
 
+    @property
+    def reason(self) -> str:
+        return self.excusing_window.reason if self.excusing_window is not None else "unexplained"
+
     def __str__(self) -> str:
         write = self.operation
-        reason = self.excusing_window.reason if self.excusing_window is not None else "unexplained"
         return (
             f"{write.workload} {write.key} lost {write.value}, "
-            f"acknowledged by {node_name(write.node)} at {write.end_ms / 1000:.2f} s ({reason})"
+            f"acknowledged by {node_name(write.node)} "
+            f"at {write.end_ms / 1000:.2f} s ({self.reason})"
         )
 
 
@@ -117,10 +122,9 @@ def check_lost_writes(history: History, windows: LossWindows) -> LostWritesResul
 
 def _loss_as_anomaly(loss: LostWrite, tolerance: str) -> Anomaly:
     write = loss.operation
-    reason = loss.excusing_window.reason if loss.excusing_window is not None else "unexplained"
     return Anomaly(
         is_guarantee_violated(tolerance, is_excused=loss.excusing_window is not None),
-        f"lost ({reason}), acknowledged by {node_name(write.node)}",
+        f"lost ({loss.reason}), acknowledged by {node_name(write.node)}",
         f"{write.value} of {write.key}",
         write.end_ms,
     )
@@ -156,13 +160,12 @@ def _lost_increments(writes: Sequence[Operation], final: FinalRead) -> tuple[lis
     missing = len(writes) - surviving
     if missing <= 0:
         return [], 0
-    seen: dict[OperationValue, int] = {}
-    for write in writes:
-        seen[write.reply] = seen.get(write.reply, 0) + 1
+    reply_counts = Counter(write.reply for write in writes)
     suspects = [
         write
         for write in writes
-        if seen[write.reply] > 1 or (isinstance(write.reply, int) and write.reply > surviving)
+        if reply_counts[write.reply] > 1
+        or (isinstance(write.reply, int) and write.reply > surviving)
     ]
     return suspects or list(writes), missing
 
@@ -190,8 +193,8 @@ def _find_out_of_order_losses(
             continue
         surviving = elements_of(final_reads[lost.key].value, lost.workload)
         for later in writes.get(lost.key, ()):
-            is_same = later.node == lost.node and later.end_ms <= window.end_ms
-            if is_same and later.start_ms > lost.end_ms and later.value in surviving:
+            is_in_same_window = later.node == lost.node and later.end_ms <= window.end_ms
+            if is_in_same_window and later.start_ms > lost.end_ms and later.value in surviving:
                 message = f"{loss}, but {later.value}, which was accepted later, survived"
                 findings.append(Finding("out-of-order-losses", True, message, lost.end_ms))
                 break

@@ -5,8 +5,9 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
-#: A bar has a label, the other servers' value, and ours. A part has a title, a unit and bars.
+#: A label, the other servers' value, and ours.
 Bar = tuple[str, float, float]
+#: A title, a unit and bars.
 ChartSection = tuple[str, str, list[Bar]]
 _WIDTH: Final = 560
 _MARGIN: Final = 16
@@ -22,12 +23,13 @@ text { font: 15px Inter, system-ui, sans-serif; fill: var(--ink) }
 </style>"""
 
 
-def ratio_chart(parts: list[ChartSection], subject: str, legend: str) -> str:
+def ratio_chart(sections: list[ChartSection], subject: str, legend: str) -> str:
     """Draw a chart in which each bar is the ratio of our value to the other servers' value."""
-    scale = _BARS_WIDTH / max(own / other for _, _, bars in parts for _, other, own in bars)
+    largest_ratio = max(own / other for _, _, bars in sections for _, other, own in bars)
+    scale = _BARS_WIDTH / largest_ratio
     shapes: list[str] = []
     top = _MARGIN
-    for title, unit, bars in parts:
+    for title, unit, bars in sections:
         shapes += _draw_section(title, unit, bars, top, scale)
         top += (len(bars) + 1) * _ROW_HEIGHT + _MARGIN
     return _svg(shapes, top, subject, legend)
@@ -35,12 +37,10 @@ def ratio_chart(parts: list[ChartSection], subject: str, legend: str) -> str:
 
 def ratio_histogram(ratios: Sequence[float]) -> str:
     """Draw how many ratios fall into each range."""
-    counts = {
-        f"{low:g} to {high:g}" if high < inf else f"above {low:g}": sum(
-            low < r <= high for r in ratios
-        )
-        for low, high in pairwise((0, 0.5, 0.8, 1.2, 2, 3, 4, 8, inf))
-    }
+    counts: dict[str, int] = {}
+    for low, high in pairwise((0, 0.5, 0.8, 1.2, 2, 3, 4, 8, inf)):
+        label = f"{low:g} to {high:g}" if high < inf else f"above {low:g}"
+        counts[label] = sum(low < ratio <= high for ratio in ratios)
     title = "Rows by CPU time, relative to the best of Redis and Valkey"
     shapes = [_svg_text("title", _MARGIN, _MARGIN, title)]
     y = _MARGIN
@@ -68,17 +68,18 @@ def _svg(shapes: list[str], top: int, subject: str, legend: str) -> str:
 
 
 def _draw_section(title: str, unit: str, bars: list[Bar], top: int, scale: float) -> Iterator[str]:
-    ours, theirs = _WIDTH - 90, _WIDTH - _MARGIN
+    own_x = _WIDTH - 90
+    other_x = _WIDTH - _MARGIN
     yield _svg_text("title", _MARGIN, top, f"{title}, in {unit}")
-    yield _svg_text("end", ours, top, "Clustrio")
-    yield _svg_text("quiet end", theirs, top, "others")
+    yield _svg_text("end", own_x, top, "Clustrio")
+    yield _svg_text("quiet end", other_x, top, "others")
     for number, (label, other, own) in enumerate(bars, 1):
         y = top + number * _ROW_HEIGHT
         width = scale * own / other
         yield _svg_text("label", _MARGIN, y, label)
         yield f'<rect class="bar" x="{_BARS_LEFT_X}" y="{y + 4}" width="{width:.0f}" height="14"/>'
-        yield _svg_text("end", ours, y, f"{own:g}")
-        yield _svg_text("quiet end", theirs, y, f"{other:g}")
+        yield _svg_text("end", own_x, y, f"{own:g}")
+        yield _svg_text("quiet end", other_x, y, f"{other:g}")
     x = round(_BARS_LEFT_X + scale)
     end = top + (len(bars) + 1) * _ROW_HEIGHT
     yield f'<line x1="{x}" x2="{x}" y1="{top + _ROW_HEIGHT}" y2="{end}"/>'

@@ -60,9 +60,15 @@ def _run_workload(workload: Workload, server: ServerProcess, scale: float) -> Be
 
 def _eval_benchmark(pipeline: int, requests: int) -> FeatureBenchmark:
     command = ("EVAL", _ONE_LINE_SCRIPT, "1", _KEY)
-    return partial(
-        _run_workload, Workload("EVAL", command, 50, pipeline, requests, _PREFILL_COMMANDS)
+    workload = Workload(
+        "EVAL",
+        command,
+        clients=50,
+        pipeline=pipeline,
+        requests=requests,
+        setup_commands=_PREFILL_COMMANDS,
     )
+    return partial(_run_workload, workload)
 
 
 def _run_token_bucket(server: ServerProcess, scale: float) -> BenchmarkStats:
@@ -70,16 +76,18 @@ def _run_token_bucket(server: ServerProcess, scale: float) -> BenchmarkStats:
         sha = caller.call("SCRIPT", "LOAD", _TOKEN_BUCKET_SCRIPT)
     assert isinstance(sha, bytes)
     command = ("EVALSHA", sha.decode(), "1", "bucket:__rand_int__", "10", "100", "1")
-    return _run_workload(Workload("EVALSHA", command, 50, 1, 30_000), server, scale)
+    workload = Workload("EVALSHA", command, clients=50, pipeline=1, requests=30_000)
+    return _run_workload(workload, server, scale)
 
 
 # --- transactions --------------------------------------------------------------------------------
 
 
 def _transaction_batch(count: int, *, is_watching: bool = False) -> _RequestBatch:
-    watch = ["WATCH key:{}:0"] * is_watching
+    watch = ["WATCH key:{}:0"] if is_watching else []
     sets = [f"SET key:{{}}:{number} {'v' * VALUE_BYTES}" for number in range(count)]
-    replies = _OK * (1 + is_watching) + b"+QUEUED\r\n" * count + b"*%d\r\n" % count + _OK * count
+    exec_reply = b"*%d\r\n" % count + _OK * count
+    replies = _OK * len(watch) + _OK + b"+QUEUED\r\n" * count + exec_reply
     return [*watch, "MULTI", *sets, "EXEC"], replies
 
 
@@ -175,20 +183,22 @@ class _Subscribers:
 def _run_publish(server: ServerProcess, scale: float) -> BenchmarkStats:
     """Publish messages, which all subscribers must receive."""
     message = "m" * VALUE_BYTES
-    workload = Workload("PUBLISH", ("PUBLISH", "news", message), _PUBLISHER_COUNT, 1, 20_000)
+    command = ("PUBLISH", "news", message)
+    workload = Workload("PUBLISH", command, clients=_PUBLISHER_COUNT, pipeline=1, requests=20_000)
     subscribers = _Subscribers(server, _SUBSCRIBER_COUNT, "news")
     try:
         stats = _run_workload(workload, server, scale)
-        one = len(encode(["message", "news", message]))
-        subscribers.wait_for_bytes(one * request_count(workload, scale) * _SUBSCRIBER_COUNT)
+        message_bytes = len(encode(["message", "news", message]))
+        delivery_count = request_count(workload, scale) * _SUBSCRIBER_COUNT
+        subscribers.wait_for_bytes(message_bytes * delivery_count)
     finally:
         subscribers.close()
     return stats
 
 
 FEATURE_BENCHMARKS: Final[Mapping[str, FeatureBenchmark]] = {
-    "EVAL of one line": _eval_benchmark(1, 30_000),
-    "EVAL of one line -P 16": _eval_benchmark(16, 100_000),
+    "EVAL of one line": _eval_benchmark(pipeline=1, requests=30_000),
+    "EVAL of one line -P 16": _eval_benchmark(pipeline=16, requests=100_000),
     "EVALSHA of a token bucket": _run_token_bucket,
     "MULTI of 10 SET, EXEC": partial(_run_batches, _transaction_batch(_COMMANDS_PER_TRANSACTION)),
     "WATCH, MULTI, SET, EXEC": partial(_run_batches, _transaction_batch(1, is_watching=True)),

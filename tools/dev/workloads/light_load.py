@@ -4,6 +4,7 @@ import ssl
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack, closing
+from math import ceil
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -80,7 +81,8 @@ class LightLoad:
         #: The primaries come first. Node `i` belongs to shard `i % layout.shards`.
         self.servers: list[ServerProcess] = []
         self._client_and_bus_ports: list[tuple[int, int]] = []
-        for _ in range(layout.shards * (1 + layout.replicas) or 1):
+        node_count = layout.shards * (1 + layout.replicas) if layout.shards else 1
+        for _ in range(node_count):
             self._start_server(command, list(extra_options))
         self.admins = [
             stack.enter_context(closing(LocalConnection(each.port, _TIMEOUT_S)))
@@ -117,7 +119,8 @@ class LightLoad:
         shards = self._layout.shards
         nodes = self.admins
         for shard in range(shards):
-            first, end = (-(-SLOT_COUNT * each // shards) for each in (shard, shard + 1))
+            first = ceil(SLOT_COUNT * shard / shards)
+            end = ceil(SLOT_COUNT * (shard + 1) / shards)
             nodes[shard].call("CLUSTER", "ADDSLOTSRANGE", first, end - 1)
             nodes[shard].call("CLUSTER", "SET-CONFIG-EPOCH", shard + 1)
         for ports in self._client_and_bus_ports[1:]:
@@ -141,7 +144,8 @@ class LightLoad:
         connection = self._stack.enter_context(closing(RespConnection(client)))
         if self._layout.has_production_settings:
             _call(connection, "AUTH", "app", "secret")
-        if index >= self._layout.shards > 0:
+        is_replica = self._layout.shards > 0 and index >= self._layout.shards
+        if is_replica:
             _call(connection, "READONLY")
         return connection
 
@@ -150,7 +154,8 @@ class LightLoad:
 
     def fill(self) -> None:
         """Connect a client to each node, and write all keys."""
-        self._clients = self._clients or [*map(self._connect, range(len(self.servers)))]
+        if not self._clients:
+            self._clients = [self._connect(index) for index in range(len(self.servers))]
         for start in range(0, self._key_count, 500):
             keys = [f"key:{number}" for number in range(start, start + 500)]
             for key in keys:
@@ -181,7 +186,9 @@ class LightLoad:
         keys = [key for key in keys if only_shard in (None, self._shard_of(key))]
         started_s = time.monotonic()
         for number in range(int(requests_per_s * seconds)):
-            if (early_s := started_s + number / requests_per_s - time.monotonic()) > 0:
+            due_s = started_s + number / requests_per_s
+            early_s = due_s - time.monotonic()
+            if early_s > 0:
                 time.sleep(early_s)
             key = rng.choice(keys)
             index = self._shard_of(key)

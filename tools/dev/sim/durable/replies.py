@@ -57,6 +57,7 @@ class HeldReplies(Generic[Reply]):
 
     #: (connection, offset, reply) for each reply of the current pass.
     _current_pass_replies: list[tuple[int, int, Reply]] = Factory(list)
+    #: A heap of (offset, sequence number, connection, reply).
     _waiting_replies: list[tuple[int, int, int, Reply]] = Factory(list)
     #: The offset that each connection's last reply waits for. Later replies must not overtake it.
     _awaited_offset_by_connection: dict[int, int] = Factory(dict)

@@ -63,9 +63,13 @@ class NodeStateSampler:
                 value = "primary" if process.core.state.is_ok else "closed"
             self._extend_row(row, value)
         bounds = world.options.slot_bounds
-        for row, first in zip(self.shard_owner_intervals, bounds[:-1], strict=True):
-            found = [p.name for p in world.live_processes() if p.myself.slot_mask >> first & 1]
-            self._extend_row(row, " ".join(found))
+        for row, first_slot in zip(self.shard_owner_intervals, bounds[:-1], strict=True):
+            owners = [
+                process.name
+                for process in world.live_processes()
+                if (process.myself.slot_mask >> first_slot) & 1
+            ]
+            self._extend_row(row, " ".join(owners))
         world.queue.push(world.queue.now + SAMPLE_INTERVAL_MS, self._sample, None, None)
 
     def _extend_row(self, row: list[StateInterval], value: str) -> None:
@@ -80,9 +84,8 @@ def render_svg(sampler: NodeStateSampler, run: Run) -> str:
     """Render the run as SVG."""
     world = run.world
     canvas = Canvas(_WIDTH, _LEFT_MARGIN, max(world.queue.now, 1))
-    shade = draw_faults(
-        canvas, [_to_timeline_fault(fault, world.queue.now) for fault in run.faults.fault_log]
-    )
+    faults = [_to_timeline_fault(fault, world.queue.now) for fault in run.faults.fault_log]
+    shade = draw_faults(canvas, faults)
     canvas.add_heading("nodes: a dot is an election won, or a node that stops serving")
     for index, intervals in enumerate(sampler.state_intervals[:MAX_CHART_ROWS]):
         canvas.add_row(world.processes[index].name, [_state_bar(index, each) for each in intervals])
@@ -154,7 +157,11 @@ def _state_bar(node: int, interval: StateInterval) -> Bar:
 def _owner_bar(interval: StateInterval) -> Bar:
     title = f"{interval.state_label}, {interval.start_ms} to {interval.end_ms} ms"
     has_single_owner = " " not in interval.state_label
-    style = node_css_class(int(interval.state_label[1:]) - 1) if has_single_owner else "signal"
+    if has_single_owner:
+        node_number = int(interval.state_label[1:])  # Nodes are named n1, n2 and so on.
+        style = node_css_class(node_number - 1)
+    else:
+        style = "signal"
     return Bar(interval.start_ms, interval.end_ms, style, title)
 
 
