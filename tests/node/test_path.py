@@ -98,11 +98,12 @@ def test_loop_readme_names_only_existing_core_functions() -> None:
         assert re.search(rf"def .*\b{name}\(", core), name
 
 
-def test_overview_page_names_only_existing_functions() -> None:
-    page = (NODE_DIRECTORY.parent / "docs/pages/how/overview.md").read_text("utf-8")
-    section = page.partition("## Handling a request")[2].partition("## Handling a failure")[0]
+def test_lifecycle_of_a_set_names_only_existing_functions() -> None:
+    page = (NODE_DIRECTORY / "README.md").read_text("utf-8")
+    section = page.partition("## Lifecycle of a SET")[2].partition("\n## ")[0]
+    traces = "".join(re.findall(r"```text\n(.*?)```", section, re.DOTALL))
     paths = [*NODE_DIRECTORY.rglob("*.py"), *NODE_DIRECTORY.glob("core/*/*.pxi")]
     source = "".join(path.read_text("utf-8") for path in paths)
-    names = set(re.findall(r"`[A-Z]\w+\.(\w+)`", section))
+    names = set(re.findall(r"^ *(?:[A-Z]\w+\.)?(\w+)", traces, re.MULTILINE))
     assert len(names) > 10
     assert names <= set(re.findall(r"def [^(\n]*?(\w+)\(", source))
