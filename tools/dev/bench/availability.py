@@ -326,6 +326,7 @@ def _publish_failovers(results: SectionResults) -> Iterator[Publication]:
         name: format_seconds(results.median(fault, CLUSTRIO, "outage_s"))
         for name, fault in (("crash", CRASH), ("dead", DEAD_MACHINE), ("hung", HUNG_PROCESS))
     }
+    yield Sentence("docs/pages/develop/application.md", "process crashes | About {crash} s,", times)
     yield Sentence(GOALS_PAGE, "Crash: {crash} s. Dead machine: {dead} s. **Hang: {hung} s", times)
 
 
