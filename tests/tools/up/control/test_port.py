@@ -420,6 +420,7 @@ def test_isolation_stops_replication_that_bypasses_the_relay(
             node.call("ACL", "SETUSER", "copier", "on", ">secret", "+@all")
             node.call("CONFIG", "SET", "masteruser", "copier", "masterauth", "secret")
         password = replica.call("CONFIG", "GET", "masterauth")
+        replica.call("CONFIG", "SET", "loglevel", "verbose")  # Log every attempt to connect.
 
         def count_attempts() -> int:
             return replica.log().lower().count("connecting to master")
