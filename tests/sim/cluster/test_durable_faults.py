@@ -95,10 +95,13 @@ def test_durable_member_does_not_vote_if_power_loss_may_have_truncated_log(
     cluster = durable(simulate, 1, 2)
     primary, behind, ahead = shard_of(cluster, "key:0")
     cluster.cut([primary], [behind])
+    increment = max(path for path in ahead.disk.files if path.endswith(".incr.aof"))
+    before_writes = bytes(ahead.disk.files[increment])
     keys = cluster.write_keys(3)
     primary.kill()
     ahead.power_off()
-    # If the position file survived, it would reveal the missing writes.
+    # A damaged end of the AOF would reveal the missing writes, and so would the position file.
+    ahead.disk.files[increment][:] = before_writes
     next(data for path, data in ahead.disk.files.items() if path.endswith(".position")).clear()
     ahead.start()
     cluster.heal()
