@@ -12,7 +12,7 @@ from .steps import shard_of
     ("shards", "replicas", "durable"),
     [
         (3, 1, "no"),
-        pytest.param(1, 2, "no", marks=pytest.mark.nightly),
+        pytest.param(3, 2, "no", marks=pytest.mark.nightly),
         pytest.param(3, 1, "yes", marks=pytest.mark.nightly),
         (1, 2, "yes"),
     ],
