@@ -39,6 +39,7 @@ from ..options import (
     require_one_address,
 )
 from ..screen import CommandOutput, CommandResult, format_count
+from ..survival import read_layout
 from ..topology import Cluster, Member, read_cluster_nodes
 from ..waiting import wait_for_agreement, wait_while_pending
 from .watch import find_control_client
@@ -85,12 +86,24 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     require_one_address(options)
     options.replica |= options.primary is not None
     with open_cluster(options) as cluster:
+        if options.replica:
+            _require_majority(cluster)
         if options.new is None:
             return _add_local_node(cluster, options, screen)
         access = cluster.connection_options
         numbered = addresses_by_number(cluster.seed)
         new = numbered.get(options.new) or parse_new_node_address(options.new, access)
         return _add_node(cluster, cluster.connection(new), options, screen)
+
+
+def _require_majority(cluster: Cluster) -> None:
+    """Don't wait in vain: a restarted primary only syncs replicas once it reaches a majority."""
+    layout = read_layout(cluster)
+    if layout.shards and not layout.is_durable and not layout.has_majority():
+        raise AdminError(
+            "a replica can't be added without a majority of the primaries",
+            "start the unreachable primaries, then try again",
+        )
 
 
 def _add_local_node(
