@@ -121,7 +121,9 @@ def backup(cluster: LocalCluster) -> Iterator[None]:
     write_keys(cluster, 1000)
     silent.call("CONFIG", "SET", "rdb-key-save-delay", 1_000_000)
     with TemporaryDirectory() as directory:
-        with running_admin("backup", seed, f"{directory}/first", "--json") as command:
+        # Once the transfer has begun, only this timeout ends the wait for a hung node.
+        options = "--timeout", 15, "--json"
+        with running_admin("backup", seed, f"{directory}/first", *options) as command:
             wait_for(lambda: silent.info("persistence")["rdb_bgsave_in_progress"] == "1")
             yield
             assert_fails_at(command.result(), silent)
