@@ -97,7 +97,10 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
 
 
 def _require_majority(cluster: Cluster) -> None:
-    """Don't wait in vain: a restarted primary only syncs replicas once it reaches a majority."""
+    """Raise AdminError unless a majority of the primaries is reachable.
+
+    Without a majority, a restarted primary refuses to sync replicas, and `meet` would time out.
+    """
     layout = read_layout(cluster)
     if layout.shards and not layout.is_durable and not layout.has_majority():
         raise AdminError(
