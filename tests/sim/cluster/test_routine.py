@@ -145,6 +145,26 @@ def test_skipped_heartbeats_and_ticks_would_have_changed_nothing(
         assert are_all_quiet(cluster)
 
 
+def test_repeated_reply_keeps_its_bans_until_a_due_tick_has_run(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = quiet_cluster(simulate, 1, 0, 0, cluster_node_timeout=1000)
+    node = cluster.nodes[0]
+    (replica,) = node.replicas
+    replica_id = replica.node_id
+    replica.kill()
+    assert node.call("CLUSTER", "FORGET", replica_id) == b"OK"
+    # In the last ten seconds of a ban, its TTL changes every second.
+    cluster.run(50)
+    monkeypatch.setattr(skipped_work, "HEARTBEATS_PER_CHECK", 1)
+    # After a short stall, the node may read a ping before it runs the tick that is due.
+    for _ in range(110):
+        node.pause()
+        cluster.run(0.09)
+        node.resume()
+        cluster.run(0.001)
+
+
 def test_skipped_tick_may_send_a_meet_because_the_routine_does_too(
     simulate: SimulatedClusterFactory,
 ) -> None:

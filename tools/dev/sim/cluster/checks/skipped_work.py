@@ -3,6 +3,7 @@
 A copy of the gossip core gets each skipped heartbeat, or ticks while the node would sleep.
 """
 
+from collections.abc import Sequence
 from copy import deepcopy
 from functools import partial
 from itertools import count
@@ -15,7 +16,13 @@ from clustrio.gossip.core import GossipCore
 from clustrio.gossip.model.inputs import MessageReceived
 from clustrio.gossip.model.outputs import Outputs
 from clustrio.gossip.model.state import ClusterState, Link, Node
-from clustrio.gossip.protocol.messages import ForgottenNode, Heartbeat, HistoryTipExtension, Message
+from clustrio.gossip.protocol.messages import (
+    Extension,
+    ForgottenNode,
+    Heartbeat,
+    HistoryTipExtension,
+    Message,
+)
 from clustrio.gossip.protocol.wire import decode_untrusted
 from clustrio.gossip.routine import Routine, is_uneventful
 from clustrio.node.cluster.cluster import Cluster
@@ -67,20 +74,31 @@ def _assert_equal(actual: dict[str, Any], expected: dict[str, Any]) -> None:
     assert not differences, f"the routine differs from the core: {differences}"
 
 
-def _without_gossip(message: Message, *, ignores_bans: bool) -> tuple[object, ...]:
-    """Return the contents, except for a flag that may be as old as the core's last tick."""
+def _bans(extensions: Sequence[Extension]) -> list[ForgottenNode]:
+    return [each for each in extensions if isinstance(each, ForgottenNode)]
+
+
+def _without_gossip(message: Message, bans: list[ForgottenNode] | None = None) -> object:
+    """Return the contents, except for a flag that may be as old as the core's last tick.
+
+    If `bans` is given, it replaces the bans of the message.
+    """
     assert isinstance(message, Heartbeat)
-    extensions = [e.tip if isinstance(e, HistoryTipExtension) else e for e in message.extensions]
-    if ignores_bans:
-        extensions = [each for each in extensions if not isinstance(each, ForgottenNode)]
-    return type(message), message.header, extensions
+    extensions = [
+        each.tip if isinstance(each, HistoryTipExtension) else each
+        for each in message.extensions
+        if not isinstance(each, ForgottenNode)
+    ]
+    if bans is None:
+        bans = _bans(message.extensions)
+    return type(message), message.header, extensions, bans
 
 
-def _assert_same_heartbeats(frame: bytes, outputs: Outputs, *, is_tick_due: bool = False) -> None:
-    # Ticks count down the bans, and the routine goes on replying until a due tick has run.
-    contents = partial(_without_gossip, ignores_bans=is_tick_due)
-    actual = [contents(decode_untrusted(frame))] if frame else []
-    expected = [contents(each.message) for each in outputs.packets_to_send]
+def _assert_same_heartbeats(
+    frame: bytes, outputs: Outputs, bans: list[ForgottenNode] | None = None
+) -> None:
+    actual = [_without_gossip(decode_untrusted(frame))] if frame else []
+    expected = [_without_gossip(each.message, bans) for each in outputs.packets_to_send]
     assert actual == expected, f"the routine sent {actual} instead of {expected}"
 
 
@@ -134,10 +152,13 @@ def _check_heartbeat(
 ) -> None:
     state = cluster.core.state
     now = cluster.core.routine.last_run_at
+    # Ticks count down the bans, and the routine goes on replying until a due tick has run.
+    before_tick = core.turn_at(min(now, cluster.core.routine.tick_at - 1))
+    bans = _bans(before_tick.heartbeat_extensions())
     outputs = core.step(event, now)
     assert is_uneventful(outputs), f"a skipped heartbeat had effects: {outputs}"
     assert not outputs.link_actions
-    _assert_same_heartbeats(reply, outputs, is_tick_due=cluster.core.routine.tick_at <= now)
+    _assert_same_heartbeats(reply, outputs, bans)
     for node in state.nodes.values():
         # A repeated gossip section is skipped. At worst, that causes an unnecessary ping.
         copy = core.state.nodes[node.node_id]
