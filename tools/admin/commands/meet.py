@@ -5,7 +5,8 @@
   clustrio meet 10.0.0.1:6379 10.0.0.5:6379 --replica  add 10.0.0.5 as a replica
 
 The node must be empty, and not belong to another cluster. Use 'reshard' or 'cluster rebalance' to
-give a new primary slots. The alias 'cluster add-node' takes the new node first, as redis-cli does.
+give a new primary slots. Adding a replica requires a majority of the primaries to be reachable.
+The alias 'cluster add-node' takes the new node first, as redis-cli does.
 
 If the command is interrupted, run it again to resume.
 """
