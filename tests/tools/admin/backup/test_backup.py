@@ -269,8 +269,9 @@ def test_backup_is_point_in_time_consistent_under_load_and_slot_migration(
     cluster: LocalCluster, tmp_path: Path, kind: str
 ) -> None:
     def run(*args: str) -> dict[str, Any]:
-        pause_options = LONG_PAUSE_OPTIONS if args[0] == "backup" else ()
-        return run_admin(*args, *pause_options, "--json").assert_exit_code().document
+        # If a migration fails, the backup should report the open slot before this test times out.
+        options = (*LONG_PAUSE_OPTIONS, "--timeout", "120") if args[0] == "backup" else ()
+        return run_admin(*args, *options, "--json").assert_exit_code().document
 
     with new_cluster(kind, 3, node_timeout_ms=30_000) as source:
         for node in source.nodes:
