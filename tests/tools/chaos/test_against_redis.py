@@ -10,11 +10,12 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
+from clustrio.tools.chaos.checkers.loss_windows import PARTITION_FAULTS
 from clustrio.tools.chaos.history import history_to_json_lines
 from clustrio.tools.chaos.plan import Plan
 from clustrio.tools.chaos.random_faults import plan_from_seed
 from clustrio.tools.chaos.run import run_plan
-from clustrio.tools.chaos.verdict import RunStats, check_history
+from clustrio.tools.chaos.verdict import Verdict, check_history
 
 from ...support.engines import REDIS_8_8
 
@@ -27,12 +28,35 @@ NOISE_WRITES = 5
 NOISE_S = 1.5
 #: A difference only counts if it appears in this many runs in a row.
 ROUNDS = 3
+#: The node timeout and the shortest election delay.
+REGULAR_FAILOVER_MIN_S = NODE_TIMEOUT_MS / 1000 + 0.5
 
 
-def run_once(plan: Plan, server: str | None, logs: Path) -> RunStats:
+def run_once(plan: Plan, server: str | None, logs: Path) -> Verdict:
     history = run_plan(plan, server=server, logs=logs)
     (logs / "history.jsonl").write_text("\n".join(history_to_json_lines(history)))
-    return check_history(history).stats
+    return check_history(history)
+
+
+def losses_from_earlier_failovers(ours: Verdict, theirs: Verdict) -> int:
+    """Count the writes lost in partitions during which only Clustrio completed a failover.
+
+    Both servers lose the last writes of a primary that they replace while it is cut off. Clustrio
+    agrees on the failure sooner, as "Failover timing" in testing/local-clusters.md explains.
+    """
+    count = 0
+    for effect, control in zip(ours.fault_effects, theirs.fault_effects, strict=True):
+        has_waited = any(
+            each.start_ms == effect.fault.start_ms and each.duration_s >= REGULAR_FAILOVER_MIN_S
+            for each in ours.failovers
+        )
+        has_redis_failed_over = any(
+            each.start_ms == control.fault.start_ms and each.end_ms <= control.fault.end_ms
+            for each in theirs.failovers
+        )
+        if effect.fault.kind in PARTITION_FAULTS and has_waited and not has_redis_failed_over:
+            count += effect.lost_writes - effect.forbidden_losses
+    return count
 
 
 def differences(plan: Plan, logs: Path) -> dict[str, str]:
@@ -40,12 +64,14 @@ def differences(plan: Plan, logs: Path) -> dict[str, str]:
     servers = None, str(REDIS_8_8.directory / REDIS_8_8.program)
     # The clients and relays of two runs would overload one interpreter, which looks like an outage.
     with ProcessPoolExecutor(2, get_context("spawn")) as pool:
-        ours, theirs = pool.map(run_once, (plan, plan), servers, (logs / "ours", logs / "redis"))
+        verdicts = [*pool.map(run_once, (plan, plan), servers, (logs / "ours", logs / "redis"))]
+    ours, theirs = (each.stats for each in verdicts)
+    documented_losses = losses_from_earlier_failovers(*verdicts) if plan.like_redis else 0
     lost = f"{ours.lost_writes} lost writes, and {theirs.lost_writes} on Redis"
     down = f"down for {ours.unavailable_s:.1f} s, and for {theirs.unavailable_s:.1f} s on Redis"
     print(f"{plan.name}, like_redis={plan.like_redis}: {lost}; {down}")
     found = {}
-    if ours.lost_writes > theirs.lost_writes + NOISE_WRITES:
+    if ours.lost_writes - documented_losses > theirs.lost_writes + NOISE_WRITES:
         found["lost"] = lost
     if ours.unavailable_s > theirs.unavailable_s + NOISE_S + ours.stalled_s:
         found["down"] = down
