@@ -197,7 +197,7 @@ def stats_rows(stats: RunStats, limits: Guarantees) -> list[tuple[str, str, str,
     return [
         ("requests", f"{stats.operations:,}", "any errors",
          f"{stats.refused_operations:,} refused, "
-         f"{stats.unknown_outcomes:,} with an unknown outcome"),
+         f"{stats.unknown_outcomes:,} with an unknown outcome; excludes the availability probes"),
         ("lost writes", f"{stats.lost_writes:,} of {stats.acknowledged_writes:,}", lost,
          "acknowledged, but missing at the end; "
          f"{stats.lost_unexplained:,} not explained by asynchronous replication"),
