@@ -143,10 +143,14 @@ class Plan:
     @property
     def has_fast_failover(self) -> bool:
         """Whether Clustrio nodes may fail over before the node timeout."""
-        setting = self.options.get("cluster-fast-failover", "no" if self.like_redis else "auto")
-        is_durable = self.options.get("cluster-durable") == "yes"
-        prefers_disk = self.options.get("appendfsync") == "always" and not is_durable
+        setting = self.keyword_option("cluster-fast-failover", "no" if self.like_redis else "auto")
+        is_durable = self.keyword_option("cluster-durable") == "yes"
+        prefers_disk = self.keyword_option("appendfsync") == "always" and not is_durable
         return setting == "yes" or (setting == "auto" and not prefers_disk)
+
+    def keyword_option(self, name: str, default: str = "") -> str:
+        """Return a directive's value in lowercase, because servers ignore the case of keywords."""
+        return self.options.get(name, default).lower()
 
 
 #: The default workloads: one of each kind, and one that waits for replicas.
@@ -272,7 +276,13 @@ def _parse_server_config(value: object, where: str) -> dict[str, str]:
     names = list(value) if isinstance(value, dict) else []
     if "requirepass" in names:
         raise BadPlanError(f"{where}: remove requirepass, because the workloads don't log in")
-    return {name: table.pop_required(name, _parse_config_value) for name in names}
+    options = {name: table.pop_required(name, _parse_config_value) for name in names}
+    timeout = options.get("cluster-node-timeout", "0")
+    if not timeout.isdecimal():
+        raise BadPlanError(
+            f"{where}: expected cluster-node-timeout in milliseconds, but got {timeout!r}"
+        )
+    return options
 
 
 def _parse_config_value(value: object, where: str) -> str:

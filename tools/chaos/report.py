@@ -112,7 +112,7 @@ def _remedy_for_loss(history: History, effect: FaultEffect) -> str:
     if history.server != "clustrio":
         return "Clustrio's durable shards"
     names = ("cluster-durable", "appendonly")
-    missing = [f"{name} yes" for name in names if history.plan.options.get(name) != "yes"]
+    missing = [f"{name} yes" for name in names if history.plan.keyword_option(name) != "yes"]
     if not missing:
         return "no setting; please report this"
     durable = ", ".join(missing)

@@ -125,6 +125,7 @@ def test_chaos_plan_without_workload_uses_default_workloads() -> None:
         ("name = 'x'\n[random_faults]\nkinds = ['rain']", "'rain' is not one of kill"),
         ("name = 'x'\n[random_faults]\nkinds = []", "expected a list of fault kinds"),
         ("name = 'x'\n[options]\nhz = 1.5", "expected a string or a number"),
+        ("name = 'x'\n[options]\ncluster-node-timeout = '15s'", "milliseconds, but got '15s'"),
     ],
 )
 def test_invalid_chaos_plan_raises_descriptive_error(text: str, words: str) -> None:

@@ -313,3 +313,16 @@ def test_report_does_not_blame_fast_failover_if_it_was_off_or_the_timeout_had_pa
 def test_report_shows_seconds_from_first_to_last_lost_write_of_fault() -> None:
     run_history = partition_history(15_000, 5000)
     assert "2 in 0.75 s (allowed)" in text_report(run_history, check_history(run_history))
+
+
+def test_report_names_fast_failover_if_only_the_first_write_came_after_the_timeout() -> None:
+    run_history = partition_history(1400, 5000)
+    (failover,) = check_history(run_history).failovers
+    run_history.views.append(view_span(failover.successor, 2300, 5000))
+    assert "before the node timeout" in headline(check_history(run_history))
+
+
+def test_report_ignores_the_case_of_option_values() -> None:
+    run_history = partition_history(15_000, 5000)
+    run_history.plan = evolve(run_history.plan, options={"cluster-fast-failover": "YES"})
+    assert "before the node timeout" in headline(check_history(run_history))

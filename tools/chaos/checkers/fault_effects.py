@@ -81,7 +81,16 @@ def find_fault_effects(
 
 def _is_fast(failover: ObservedFailover, history: History) -> bool:
     is_enabled = history.server == "clustrio" and history.plan.has_fast_failover
-    return is_enabled and failover.end_ms - failover.start_ms < history.node_timeout_ms
+    # The first write on the new primary can come a few tenths of a second after its promotion.
+    seen_as_primary_ms = [
+        view.start_ms
+        for view in history.views
+        if view.node == failover.successor
+        and view.role == "primary"
+        and view.start_ms > failover.start_ms
+    ]
+    promoted_ms = min([failover.end_ms, *seen_as_primary_ms])
+    return is_enabled and promoted_ms - failover.start_ms < history.node_timeout_ms
 
 
 def _overlaps(gap: AvailabilityGap, fault: FaultSpan) -> bool:

@@ -154,7 +154,7 @@ class LossWindows:
         is_on_all_replicas = 0 < plan.replicas <= (write.replicas or 0)
         # Redis and Valkey run the same plan without this directive.
         is_durable = (
-            self._history.server == "clustrio" and plan.options.get("cluster-durable") == "yes"
+            self._history.server == "clustrio" and plan.keyword_option("cluster-durable") == "yes"
         )
         return is_durable or (is_on_all_replicas and not may_lose_copies)
 
