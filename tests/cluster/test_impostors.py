@@ -31,7 +31,9 @@ SECOND_SHARD_KEY = "{a}canary"
 def two_shards(replicas: int, **options: str) -> Iterator[tuple[LocalCluster, int]]:
     """Yield a cluster with the user `app`, and an HTTP port. Only the first node forwards."""
     http = reserve_port()
-    extra = {0: {"cluster-forward": "yes"}, 1 + replicas: {"http-port": str(http.port)}}
+    # A redirect may lead back to this node, which otherwise learns its address from a later ping.
+    http_options = {"http-port": str(http.port), "cluster-announce-ip": "127.0.0.1"}
+    extra = {0: {"cluster-forward": "yes"}, 1 + replicas: http_options}
     try:
         with LocalCluster(
             2,
