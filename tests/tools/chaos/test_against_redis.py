@@ -39,7 +39,7 @@ def run_once(plan: Plan, server: str | None, logs: Path) -> Verdict:
 
 
 def losses_from_earlier_failovers(ours: Verdict, theirs: Verdict) -> int:
-    """Count the writes lost in partitions during which only Clustrio completed a failover.
+    """Count the extra writes lost in partitions during which only Clustrio completed a failover.
 
     Both servers lose the last writes of a primary that they replace while it is cut off. Clustrio
     agrees on the failure sooner, as "Failover timing" in testing/local-clusters.md explains.
@@ -55,7 +55,7 @@ def losses_from_earlier_failovers(ours: Verdict, theirs: Verdict) -> int:
             for each in theirs.failovers
         )
         if effect.fault.kind in PARTITION_FAULTS and has_waited and not has_redis_failed_over:
-            count += effect.lost_writes - effect.forbidden_losses
+            count += max(0, effect.lost_writes - effect.forbidden_losses - control.lost_writes)
     return count
 
 
@@ -66,25 +66,28 @@ def differences(plan: Plan, logs: Path) -> dict[str, str]:
     with ProcessPoolExecutor(2, get_context("spawn")) as pool:
         verdicts = [*pool.map(run_once, (plan, plan), servers, (logs / "ours", logs / "redis"))]
     ours, theirs = (each.stats for each in verdicts)
-    documented_losses = losses_from_earlier_failovers(*verdicts) if plan.like_redis else 0
+    extra_losses = ours.lost_writes - theirs.lost_writes
+    known_losses = losses_from_earlier_failovers(*verdicts) if plan.like_redis else 0
     lost = f"{ours.lost_writes} lost writes, and {theirs.lost_writes} on Redis"
     down = f"down for {ours.unavailable_s:.1f} s, and for {theirs.unavailable_s:.1f} s on Redis"
     print(f"{plan.name}, like_redis={plan.like_redis}: {lost}; {down}")
     found = {}
-    if ours.lost_writes - documented_losses > theirs.lost_writes + NOISE_WRITES:
+    if extra_losses > NOISE_WRITES:
         found["lost"] = lost
+    if extra_losses - known_losses > NOISE_WRITES:
+        found["unexplained"] = lost
     if ours.unavailable_s > theirs.unavailable_s + NOISE_S + ours.stalled_s:
         found["down"] = down
     return found
 
 
-def lasting_differences(plan: Plan, logs: Path) -> list[str]:
+def lasting_differences(plan: Plan, logs: Path) -> dict[str, str]:
     """Return the differences that every round shows."""
     found = differences(plan, logs / "1")
     for number in range(2, ROUNDS + 1):
         again = differences(plan, logs / str(number)) if found else {}
         found = {kind: text for kind, text in again.items() if kind in found}
-    return list(found.values())
+    return found
 
 
 @pytest.mark.timeout(900)
@@ -95,5 +98,10 @@ def test_random_plan_costs_no_more_than_on_redis(plan_seed: int, tmp_path: Path)
     if found := lasting_differences(plan, tmp_path / "default"):
         like_redis = evolve(plan, like_redis=True)
         remaining = lasting_differences(like_redis, tmp_path / "like-redis")
+        known_loss = remaining.pop("lost", None)
         assert not remaining, f"see the logs and histories in {tmp_path}"
-        pytest.xfail(f'{found}; see "What a quick failover can cost" in learn/failover.md')
+        if known_loss:
+            page = '"Failover timing" in testing/local-clusters.md'
+            pytest.xfail(f"even with like_redis, {known_loss}; see {page}")
+        page = '"What a quick failover can cost" in learn/failover.md'
+        pytest.xfail(f"{found.get('lost') or found['down']}; see {page}")

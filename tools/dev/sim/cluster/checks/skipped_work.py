@@ -152,9 +152,11 @@ def _check_heartbeat(
 ) -> None:
     state = cluster.core.state
     now = cluster.core.routine.last_run_at
-    # Ticks count down the bans, and the routine goes on replying until a due tick has run.
-    before_tick = core.turn_at(min(now, cluster.core.routine.tick_at - 1))
-    bans = _bans(before_tick.heartbeat_extensions())
+    tick_at = cluster.core.routine.tick_at
+    bans = None
+    if tick_at <= now:
+        # Ticks count down the bans, and the routine goes on replying until a due tick has run.
+        bans = _bans(core.turn_at(tick_at - 1).heartbeat_extensions())
     outputs = core.step(event, now)
     assert is_uneventful(outputs), f"a skipped heartbeat had effects: {outputs}"
     assert not outputs.link_actions
