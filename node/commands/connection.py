@@ -35,6 +35,15 @@ _INT32_MIN = -(1 << 31)
 _INT32_MAX = (1 << 31) - 1
 
 
+def _reply_to_subscriber_ping(call: Call) -> None:
+    """Reply with the array ["pong", message], which a RESP2 subscriber can parse."""
+    call.reply_raw(b"*2\r\n$4\r\npong\r\n")
+    if call.arg_count == 2:
+        call.reply_bulk(call.arg(1))
+    else:
+        call.reply_raw(b"$0\r\n\r\n")
+
+
 @command(
     "PING [message]", "fast", traits=(Trait.ALLOWED_WHILE_SUBSCRIBED, Trait.FAILS_ON_DISK_ERROR)
 )
@@ -44,16 +53,12 @@ def ping(call: Call) -> None:
     """Returns PONG, or the given message."""
     if call.arg_count > 2:
         raise _PING_ARITY_ERROR
-    # A RESP2 subscriber gets the array ["pong", message], where the message defaults to "". Other
-    # clients get the message, or PONG. In both cases, a given message is added at the end.
     if call.client.is_subscribed and not (call.is_resp3 or call.client.is_in_script):
-        call.reply_raw(b"*2\r\n$4\r\npong\r\n")
-        if call.arg_count == 1:
-            call.reply_raw(b"$0\r\n\r\n")
-    elif call.arg_count == 1:
-        call.reply_raw(b"+PONG\r\n")
-    if call.arg_count == 2:
+        _reply_to_subscriber_ping(call)
+    elif call.arg_count == 2:
         call.reply_bulk(call.arg(1))
+    else:
+        call.reply_raw(b"+PONG\r\n")
 
 
 @command("ECHO message", "loading stale fast")

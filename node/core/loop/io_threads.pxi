@@ -214,11 +214,11 @@ cdef class IoThreads:
         if loop.held_replies is not None:
             # The loop has started holding replies back (see `held_replies.py`) since the last turn,
             # so the main thread must send these replies.
-            loop.first = 0
+            loop.first_to_send = 0
             return 0
         for turn in range(count):
-            index = (loop.first + turn) % count
-            start = loop.ends[index - 1] if index else loop.sent
+            index = (loop.first_to_send + turn) % count
+            start = loop.ends[index - 1] if index else loop.sent_offset
             client = <SessionBase>PyList_GetItem(loop.clients_with_replies, index)
             client.has_buffered_reply = False
             if not client.core_may_use_socket or client.tls_codec is not None:
@@ -236,8 +236,8 @@ cdef class IoThreads:
         self.replies = loop.replies
         loop.replies = empty_buffer
         loop.clients_with_replies = []
-        loop.first = 0
-        loop.sent = 0
+        loop.first_to_send = 0
+        loop.sent_offset = 0
         return 0
 
     cdef int take_events(self, Loop loop, list clients, int count) except -1:

@@ -22,6 +22,8 @@ cdef enum:
     CODERS_MAX = 256
     # The headers of a frame and its block, as `DictionaryUsage.expand` writes them.
     FRAME_HEADERS = 12
+    # A frame's magic number and descriptor. The descriptor selects the other fields of its header.
+    FRAME_HEADER_MIN_BYTES = 5
     LAST_COMPRESSED_BLOCK = 5
     # Enough for the frame of any inline value, even if it doesn't shrink.
     FRAME_BYTES = 66560
@@ -130,8 +132,11 @@ cdef class DictionaryUsage:
         is_one_segment = FRAME[4] >> 5 & 1
         size_flag = FRAME[4] >> 6 & 3
         id_flag = FRAME[4] & 3
-        start = (6 - is_one_segment + (1 << id_flag >> 1)
-                 + (1 << size_flag if size_flag else is_one_segment))
+        start = FRAME_HEADER_MIN_BYTES + (1 << id_flag >> 1)  # The dictionary's ID is optional.
+        if not is_one_segment:
+            start += 1  # The window descriptor.
+        if size_flag or is_one_segment:
+            start += 1 << size_flag  # The content size.
         if FRAME[start] & 7 != LAST_COMPRESSED_BLOCK or size - start - 3 > max_size:
             return None
         found.at = &FRAME[start + 3]

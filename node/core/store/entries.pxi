@@ -68,7 +68,7 @@ cdef enum:
 cdef uint64_t ADDRESS_MASK = (<uint64_t>1 << VOLATILE_SHIFT) - 1
 cdef uint32_t STAMP_MASK = 0xFFFFFF
 # Sentinel for "no expiration time".
-cdef int64_t NO_EXPIRY = -<int64_t>9223372036854775807 - 1
+cdef int64_t NO_EXPIRY = INT64_MIN
 cdef uint16_t CRC[8][256]
 
 # `access` holds the last access time or the access frequency, with the key length in its lowest

@@ -171,7 +171,8 @@ cdef bint fill_parts(Slot *split, Slot *table) noexcept:
         while end < table.capacity and (
                 not table.table_words[end]
                 or part_for(split, table.table_words[end] >> HASH_SHIFT) == part):
-            part.count += table.table_words[end] != 0
+            if table.table_words[end]:
+                part.count += 1
             end += 1
         if part.count:
             part.homes = grown_size(part.count, HASH_MASK // 2)

@@ -158,8 +158,8 @@ cdef inline int write_backlen(uint64_t length, char *text) noexcept:
     """Write an element's trailing length field, and return the size of that field."""
     cdef int size = 1
     cdef int index
-    # As in Redis, the limit is one less than the largest value that would fit.
-    while size < 5 and length >= (<uint64_t>1 << 7 * size) - (size > 1):
+    # As in Redis, a field of several bytes isn't used for the largest value that would fit.
+    while size < 5 and length >= (<uint64_t>1 << 7 * size) - (1 if size > 1 else 0):
         size += 1
     for index in range(size):
         text[size - 1 - index] = <char>(length & 127 | (128 if index < size - 1 else 0))

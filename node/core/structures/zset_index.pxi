@@ -173,6 +173,7 @@ cdef int split_table(MemberIndex *index, uint64_t index_word, int64_t *used_byte
     counts[0] = 0
     counts[1] = 0
     for position in range(old.capacity):
+        # Branch-free, because the CPU can't predict which positions are used.
         counts[index_words[position] >> shift & 1] += index_words[position] != 0
     for position in range(2):
         halves[position] = new_table(counts[position] + counts[position] // 2 + 8, old.depth + 1)

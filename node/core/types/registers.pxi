@@ -34,7 +34,7 @@ def merge_registers(bytes registers not None, bytes value not None):
     if PyBytes_GET_SIZE(registers) != REGISTERS or not is_hyperloglog(bytes_to_slice(value)):
         return None
     memcpy(united, PyBytes_AS_STRING(registers), REGISTERS)
-    if not at[4]:
+    if at[HYLL_ENCODING_OFFSET] == DENSE_ENCODING:
         merge_dense(at, united)
         return PyBytes_FromStringAndSize(<char *>united, REGISTERS)
     at += HYLL_HEADER
@@ -53,7 +53,7 @@ cdef bytes dense_value(const char *header, const unsigned char *registers):
     cdef uint64_t bits
     cdef int index
     memcpy(value, header, HYLL_HEADER)
-    value[4] = 0
+    value[HYLL_ENCODING_OFFSET] = DENSE_ENCODING
     for index in range(REGISTERS // 8):
         memcpy(&bits, registers + 8 * index, 8)
         bits = bits & 0x003F003F003F003FULL | bits >> 2 & 0x0FC00FC00FC00FC0ULL
@@ -75,10 +75,10 @@ def store_registers(
     memset(&copy, 0, sizeof(copy))
     try:
         add(&copy, text.at, text.size)
-        copy.at[15] |= <char>128  # Mark the cached estimate as stale.
+        mark_estimate_stale(copy.at)
         while index < REGISTERS and outcome in (UNCHANGED, RAISED):
             if at[index]:
-                reserve(&copy, 3)
+                reserve(&copy, SPARSE_GROWTH_BYTES_MAX)
                 outcome = raise_sparse(&copy, index, at[index], sparse_max_bytes)
             index += 8 if has_only_zeros(at + (index & ~7)) else 1
         if outcome == TOO_LARGE:
