@@ -46,7 +46,8 @@ class _Attempt:
                 await self.released_event.wait()
         except CacheError:
             # The lock is busy or lost, or the server is down. The others may still form a majority.
-            self.granted_count -= is_held
+            if is_held:
+                self.granted_count -= 1
             self.non_failed_server_count -= 1
             self._check_majority()
 
