@@ -37,7 +37,7 @@ def wait_for_sync_refusal(replica: Node, text: str) -> None:
 @pytest.mark.parametrize("redis", [0, pytest.param(1, marks=pytest.mark.redis_server)])
 def test_replica_does_not_sync_from_other_server_at_primary_address(redis: int) -> None:
     with running_node_processes(
-        clustrio=2 - redis, redis=redis, formed=False, timeout_ms=_TIMEOUT_MS
+        clustrio_count=2 - redis, redis_count=redis, formed=False, timeout_ms=_TIMEOUT_MS
     ) as nodes:
         replica, primary = nodes
         # The documented permissions don't include CLUSTER MYID.
@@ -67,7 +67,11 @@ def test_replica_does_not_sync_from_other_server_at_primary_address(redis: int) 
 
 
 def test_slot_migration_fails_if_other_node_has_target_address() -> None:
-    with running_node_processes(clustrio=3, timeout_ms=_TIMEOUT_MS) as (source, target, other):
+    with running_node_processes(clustrio_count=3, timeout_ms=_TIMEOUT_MS) as (
+        source,
+        target,
+        other,
+    ):
         target.call("CONFIG", "SET", "cluster-announce-port", other.port)
         wait_for(lambda: source.cluster_nodes()[target.node_id].address.port == other.port)
         start_slot_migration(source, target, 0, 0)

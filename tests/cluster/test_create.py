@@ -36,7 +36,7 @@ def assert_cluster_check_passes(nodes: list[Node]) -> None:
 
 @pytest.mark.nightly
 def test_redis_cli_creates_checks_and_reshards_six_primaries() -> None:
-    with running_node_processes(clustrio=6, formed=False) as nodes:
+    with running_node_processes(clustrio_count=6, formed=False) as nodes:
         assert "All 16384 slots covered" in create_with_redis_cli(nodes, replicas=0)
         assert_cluster_check_passes(nodes)
         assert redis_cli("--cluster", "info", nodes[3].address).count("slots | 0 slaves") == 6
@@ -48,7 +48,7 @@ def test_redis_cli_creates_checks_and_reshards_six_primaries() -> None:
 
 
 def test_redis_cli_creates_and_checks_three_shards_with_replicas() -> None:
-    with running_node_processes(clustrio=6, formed=False) as nodes:
+    with running_node_processes(clustrio_count=6, formed=False) as nodes:
         # The final check of `create_with_redis_cli` only shows one node's view, which may not have
         # converged yet.
         assert "additional replica(s)" in create_with_redis_cli(nodes, replicas=1)
@@ -69,6 +69,6 @@ def test_redis_cli_creates_and_checks_three_shards_with_replicas() -> None:
 
 
 def test_cluster_meet_accepts_hostname() -> None:
-    with running_node_processes(clustrio=2, formed=False) as nodes:
+    with running_node_processes(clustrio_count=2, formed=False) as nodes:
         assert nodes[0].call("CLUSTER", "MEET", "localhost", nodes[1].port) == b"OK"
         wait_for_agreement(nodes)

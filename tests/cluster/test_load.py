@@ -79,7 +79,7 @@ class LargeReplyReaders(WorkerThreads):
 
 @pytest.mark.nightly
 def test_no_node_is_suspected_under_saturating_client_load() -> None:
-    with running_node_processes(clustrio=3, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(clustrio_count=3, timeout_ms=TIMEOUT_MS) as nodes:
         tags = [hash_tag_for_slot(next(iter(node.myself().slots))).decode() for node in nodes]
         suspicions: list[str] = []
         poll_count = 0

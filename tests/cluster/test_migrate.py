@@ -43,7 +43,7 @@ def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
 
 @pytest.mark.nightly
 def test_redis_cli_reshard_under_load_causes_no_client_errors() -> None:
-    with running_node_processes(clustrio=3) as nodes:
+    with running_node_processes(clustrio_count=3) as nodes:
         with redis_py_workload(nodes[1].port) as load:
             reshard(nodes[1], nodes[0], nodes[2], 600)
             reshard(nodes[1], nodes[2], nodes[0], 200)
@@ -52,7 +52,7 @@ def test_redis_cli_reshard_under_load_causes_no_client_errors() -> None:
 
 
 def test_redis_cli_reshards_to_and_from_redis_node_under_load() -> None:
-    with running_node_processes(clustrio=2, redis=1) as nodes:
+    with running_node_processes(clustrio_count=2, redis_count=1) as nodes:
         with redis_py_workload(nodes[1].port) as load:
             reshard(nodes[0], nodes[0], nodes[2], 300)
             reshard(nodes[0], nodes[2], nodes[1], 300)
@@ -63,8 +63,8 @@ def test_redis_cli_reshards_to_and_from_redis_node_under_load() -> None:
 @pytest.mark.nightly
 def test_redis_cli_rebalance_moves_slots_to_empty_node_under_load() -> None:
     with (
-        running_node_processes(clustrio=3) as nodes,
-        running_node_processes(clustrio=1, formed=False) as (fresh,),
+        running_node_processes(clustrio_count=3) as nodes,
+        running_node_processes(clustrio_count=1, formed=False) as (fresh,),
     ):
         redis_cli_cluster("add-node", fresh, f"127.0.0.1:{nodes[0].port}")
         four = [*nodes, fresh]
@@ -81,8 +81,8 @@ def test_load_client_follows_ask_to_node_without_slots() -> None:
     # During a rebalance, this state only lasts a few milliseconds, so the tests above rarely cover
     # it.
     with (
-        running_node_processes(clustrio=2) as nodes,
-        running_node_processes(clustrio=1, formed=False) as (fresh,),
+        running_node_processes(clustrio_count=2) as nodes,
+        running_node_processes(clustrio_count=1, formed=False) as (fresh,),
     ):
         three = [*nodes, fresh]
         meet(nodes[0], [fresh])
@@ -98,7 +98,7 @@ def test_load_client_follows_ask_to_node_without_slots() -> None:
 
 
 def test_redis_cli_fix_completes_interrupted_slot_migration() -> None:
-    with running_node_processes(clustrio=3) as nodes:
+    with running_node_processes(clustrio_count=3) as nodes:
         for name in range(40):
             key = f"{{x}}{name}"
             slot = nodes[0].call_int("CLUSTER", "KEYSLOT", key)
@@ -118,8 +118,8 @@ def test_redis_cli_fix_completes_interrupted_slot_migration() -> None:
 @pytest.mark.nightly
 def test_redis_cli_cluster_backup_call_set_timeout_and_del_node_work(tmp_path: Path) -> None:
     with (
-        running_node_processes(clustrio=3) as nodes,
-        running_node_processes(clustrio=1, formed=False) as (fresh,),
+        running_node_processes(clustrio_count=3) as nodes,
+        running_node_processes(clustrio_count=1, formed=False) as (fresh,),
     ):
         client = connect(nodes[0].port)
         for number in range(100):
@@ -153,7 +153,7 @@ def test_redis_cli_cluster_backup_call_set_timeout_and_del_node_work(tmp_path: P
 
 @pytest.mark.parametrize("start", [start_redis, start_clustrio])
 def test_redis_cli_cluster_import_moves_keys_from_standalone_server(start: type) -> None:
-    with running_node_processes(clustrio=3) as nodes, start() as standalone:
+    with running_node_processes(clustrio_count=3) as nodes, start() as standalone:
         with client_of(standalone) as client:
             for number in range(200):
                 client.call("SET", f"key{number}", number)
@@ -162,7 +162,7 @@ def test_redis_cli_cluster_import_moves_keys_from_standalone_server(start: type)
 
 
 def test_key_is_never_on_both_nodes_during_migrate() -> None:
-    with running_node_processes(clustrio=2) as nodes:
+    with running_node_processes(clustrio_count=2) as nodes:
         slot = nodes[0].call_int("CLUSTER", "KEYSLOT", "{x}")
         next(each for each in nodes if each.serves(slot)).call("SET", "{x}large", b"v" * 5_000_000)
         source, target = start_slot_migration(nodes, slot)

@@ -26,7 +26,7 @@ KEYS = [f"{{b}}{number}" for number in range(40)]
 @pytest.fixture
 def nodes() -> Iterator[list[Node]]:
     """Three primaries and their replicas."""
-    with running_node_processes(clustrio=6, replicas=1, timeout_ms=1500) as nodes:
+    with running_node_processes(clustrio_count=6, replicas=1, timeout_ms=1500) as nodes:
         yield nodes
 
 

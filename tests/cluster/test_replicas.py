@@ -64,8 +64,8 @@ def running_shard(
     """
     count = {kind: kinds.count(kind) for kind in ("clustrio", "redis")}
     with running_node_processes(
-        clustrio=count["clustrio"] + 1,
-        redis=count["redis"] + 1,
+        clustrio_count=count["clustrio"] + 1,
+        redis_count=count["redis"] + 1,
         timeout_ms=TIMEOUT_MS,
         formed=False,
         options=OPTIONS | dict(options or {}),
@@ -329,7 +329,7 @@ def test_cluster_primary_and_replica_restore_data_from_aof_and_rdb() -> None:
 
 
 def test_node_claims_unassigned_slots_of_loaded_keys_at_startup() -> None:
-    with running_node_processes(clustrio=1, timeout_ms=TIMEOUT_MS) as (node,):
+    with running_node_processes(clustrio_count=1, timeout_ms=TIMEOUT_MS) as (node,):
         for key in ("a", "b"):
             node.call("SET", key, "x")
         node.call("SAVE")

@@ -82,7 +82,9 @@ class ComparedCluster:
 @pytest.fixture(scope="module")
 def sides() -> Iterator[tuple[ComparedCluster, ComparedCluster]]:
     while True:
-        with running_node_processes(clustrio=3, redis=3, formed=False, timeout_ms=5_000) as nodes:
+        with running_node_processes(
+            clustrio_count=3, redis_count=3, formed=False, timeout_ms=5_000
+        ) as nodes:
             if any(node.port == 16383 for node in nodes):
                 continue  # In replies, the last slot would be taken for this port.
             for first, second, replica in (nodes[:3], nodes[3:]):
@@ -519,7 +521,7 @@ def half_covered(coverage: str) -> Iterator[tuple[ComparedCluster, ComparedClust
     Each value of `coverage` gets new nodes, because Redis keeps `cluster_state:ok` when
     `cluster-require-full-coverage` is enabled at runtime.
     """
-    with running_node_processes(clustrio=1, redis=1, formed=False) as (ours, theirs):
+    with running_node_processes(clustrio_count=1, redis_count=1, formed=False) as (ours, theirs):
         for node in (ours, theirs):
             node.call("CLUSTER", "ADDSLOTSRANGE", 0, 8191)
         yield ComparedCluster([ours]), ComparedCluster([theirs])

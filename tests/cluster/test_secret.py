@@ -109,7 +109,7 @@ def test_node_with_wrong_or_missing_cluster_secret_cannot_join(
 ) -> None:
     redis = int(secret is None)
     with running_node_processes(
-        clustrio=2 - redis, redis=redis, formed=False, timeout_ms=LONG_NODE_TIMEOUT_MS
+        clustrio_count=2 - redis, redis_count=redis, formed=False, timeout_ms=LONG_NODE_TIMEOUT_MS
     ) as nodes:
         member, outsider = nodes
         member.call("CONFIG", "SET", "cluster-secret", NEW)

@@ -45,7 +45,7 @@ def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
 
 @pytest.fixture(scope="module")
 def shared_nodes() -> Iterator[list[Node]]:
-    with running_node_processes(clustrio=3) as nodes:
+    with running_node_processes(clustrio_count=3) as nodes:
         yield nodes
 
 
@@ -203,7 +203,7 @@ def test_migrateslots_with_two_targets_runs_two_jobs(nodes: list[Node]) -> None:
 
 
 def test_atomic_migration_is_replicated_on_source_and_target() -> None:
-    with running_node_processes(clustrio=4, replicas=1, timeout_ms=1000) as nodes:
+    with running_node_processes(clustrio_count=4, replicas=1, timeout_ms=1000) as nodes:
         source, target = nodes[:2]
         fill_with_keys(source, 5000)
         migrate_slot_range(source, target, 0, 4999)
@@ -219,7 +219,7 @@ def test_atomic_migration_is_replicated_on_source_and_target() -> None:
 
 def test_atomic_migration_handover_waits_for_replica_of_target() -> None:
     # The target would skip a replica that is marked as failed.
-    with running_node_processes(clustrio=4, replicas=1, timeout_ms=15_000) as nodes:
+    with running_node_processes(clustrio_count=4, replicas=1, timeout_ms=15_000) as nodes:
         source, target, _, replica = nodes
         fill_with_keys(source, 1000)
         key_count = source.call_int("DBSIZE") + target.call_int("DBSIZE")

@@ -41,7 +41,7 @@ def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
     # With `no`, each write reaches the file before its reply, so it survives a crash. With
     # `everysec`, the reply may be sent first.
     options = {"appendonly": "yes", "appendfsync": "no"}
-    with running_node_processes(clustrio=3, timeout_ms=1000, options=options) as nodes:
+    with running_node_processes(clustrio_count=3, timeout_ms=1000, options=options) as nodes:
         source, target = nodes[0], nodes[2]
         fill_with_keys(source, 5000)
         with list_append_workload(nodes, threads=1, key_count=2000) as workload:
@@ -86,7 +86,7 @@ def drop_handover_messages(node: Node, *, should_drop: bool = True) -> None:
 def test_fault_during_slot_handover_leaves_one_owner(fault: str, is_committed: bool) -> None:
     """The fault strikes before the target gets the offer, or before the source gets the answer."""
     with running_node_processes(
-        clustrio=3, timeout_ms=3000, options={"appendonly": "yes"}
+        clustrio_count=3, timeout_ms=3000, options={"appendonly": "yes"}
     ) as nodes:
         source, target, _ = nodes
         for slot in range(101):

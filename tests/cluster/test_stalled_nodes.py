@@ -36,7 +36,7 @@ def read_first_reply(connection: socket.socket) -> bytes:
 
 
 def test_primary_replaced_while_paused_rejects_writes_after_resuming() -> None:
-    with running_node_processes(clustrio=6, replicas=1, timeout_ms=1000) as nodes:
+    with running_node_processes(clustrio_count=6, replicas=1, timeout_ms=1000) as nodes:
         victim = nodes[0]
         successor = nodes[3]
         wait_while_pending("in step", partial(out_of_sync_reason, successor, victim), nodes)
@@ -72,7 +72,9 @@ def test_busy_primary_checks_its_lease_before_it_serves_after_a_stall() -> None:
     options = {"cluster-fast-failover": "yes"}
     with (
         ThreadPoolExecutor() as pool,
-        running_node_processes(clustrio=6, replicas=1, timeout_ms=60_000, options=options) as nodes,
+        running_node_processes(
+            clustrio_count=6, replicas=1, timeout_ms=60_000, options=options
+        ) as nodes,
     ):
         victim = nodes[0]
         successor = nodes[3]
@@ -107,7 +109,7 @@ def run_endless_script(port: int, outcome: list[object]) -> None:
 
 def test_long_running_script_does_not_trigger_failure_detection() -> None:
     with running_node_processes(
-        clustrio=3, timeout_ms=3000, options={"busy-reply-threshold": "200"}
+        clustrio_count=3, timeout_ms=3000, options={"busy-reply-threshold": "200"}
     ) as nodes:
         busy = nodes[0]
         ids = [node.node_id for node in nodes]

@@ -43,7 +43,7 @@ TYPE_FIELD: Final = slice(12, 14)
 
 @pytest.fixture(scope="module")
 def shared_nodes() -> Iterator[list[Node]]:
-    with running_node_processes(clustrio=3, timeout_ms=TIMEOUT_MS) as started:
+    with running_node_processes(clustrio_count=3, timeout_ms=TIMEOUT_MS) as started:
         yield started
 
 

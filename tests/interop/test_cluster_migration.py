@@ -108,7 +108,7 @@ def test_cluster_migration_replies_match_redis() -> None:
 
 def test_redis_cli_8_10_reshard_sequence_succeeds_under_load() -> None:
     """Replay the commands that redis/redis#15338 describes, while clients read and write."""
-    with running_node_processes(clustrio=3) as nodes:
+    with running_node_processes(clustrio_count=3) as nodes:
         target = nodes[2]
         fill_with_keys(target, 2000)
         for node in nodes:
@@ -140,7 +140,7 @@ def test_redis_cli_8_10_reshard_sequence_succeeds_under_load() -> None:
 @pytest.mark.redis_model
 @pytest.mark.usefixtures("redis_8_8")
 def test_cluster_migration_import_from_redis_is_canceled_with_hint() -> None:
-    with running_node_processes(clustrio=1, redis=1) as (ours, _):
+    with running_node_processes(clustrio_count=1, redis_count=1) as (ours, _):
         task_id = ours.call_str(*MIGRATION, "IMPORT", 9000, 9000)
         wait_for_task([ours], task_id, "canceled")
         assert "reported-redis-version" in str(migration_tasks(ours, "ALL")[0]["last_error"])

@@ -53,7 +53,7 @@ def subscribe(node: Node, kind: str = "SUBSCRIBE") -> LocalConnection:
 
 
 def test_mixed_cluster_agrees_on_failure_and_recovery_of_either_server_type() -> None:
-    with running_node_processes(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(clustrio_count=2, redis_count=2, timeout_ms=TIMEOUT_MS) as nodes:
         before = fields_nodes_must_agree_on(nodes[0].cluster_nodes())
         for victim in (nodes[3], nodes[0]):
             survivors = [node for node in nodes if node is not victim]
@@ -68,7 +68,7 @@ def test_mixed_cluster_agrees_on_failure_and_recovery_of_either_server_type() ->
 
 
 def test_publish_from_redis_reaches_clustrio_nodes_and_cluster_stays_healthy() -> None:
-    with running_node_processes(clustrio=2, redis=2, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(clustrio_count=2, redis_count=2, timeout_ms=TIMEOUT_MS) as nodes:
         real_listener = subscribe(nodes[2])
         for publisher in (nodes[3], nodes[2]):
             for number in range(200):
@@ -91,7 +91,7 @@ def test_publish_from_redis_reaches_clustrio_nodes_and_cluster_stays_healthy() -
 def test_mixed_cluster_forms_and_fails_over_with_announced_names() -> None:
     options = {"cluster-announce-ip": "localhost"}
     with running_node_processes(
-        clustrio=3, redis=2, formed=False, timeout_ms=TIMEOUT_MS, options=options
+        clustrio_count=3, redis_count=2, formed=False, timeout_ms=TIMEOUT_MS, options=options
     ) as nodes:
         first, second, our_replica, real, real_replica = nodes
         form_cluster([first, second, real], [(our_replica, real), (real_replica, second)])
@@ -108,7 +108,9 @@ def test_mixed_cluster_forms_and_fails_over_with_announced_names() -> None:
 
 
 def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
-    with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(
+        clustrio_count=2, redis_count=2, formed=False, timeout_ms=TIMEOUT_MS
+    ) as nodes:
         first, second, real, replica = nodes
         form_cluster([first, second, real], [(replica, real)])
         real_id = real.node_id
@@ -132,7 +134,9 @@ def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
 
 
 def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
-    with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(
+        clustrio_count=2, redis_count=2, formed=False, timeout_ms=TIMEOUT_MS
+    ) as nodes:
         primary, replica, *real = nodes
         form_cluster([primary, *real], [(replica, primary)])
         primary_id = primary.node_id
@@ -158,7 +162,9 @@ def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
 
 
 def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
-    with running_node_processes(clustrio=2, redis=3, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(
+        clustrio_count=2, redis_count=3, formed=False, timeout_ms=TIMEOUT_MS
+    ) as nodes:
         ours, our_replica, theirs, their_replica, other = nodes
         form_cluster([ours, theirs, other], [(our_replica, ours), (their_replica, theirs)])
         for replica, primary in ((our_replica, ours), (their_replica, theirs)):
@@ -181,7 +187,9 @@ def test_promoted_replica_of_redis_target_sets_aside_keys_of_half_moved_slot(
 ) -> None:
     """Redis doesn't tell its replicas that it is importing, and the source has deleted its copy."""
     slot = slot_of("key")
-    with running_node_processes(clustrio=1, redis=3, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(
+        clustrio_count=1, redis_count=3, formed=False, timeout_ms=TIMEOUT_MS
+    ) as nodes:
         replica, target, other, source = nodes
         form_cluster([target, other, source], [(replica, target)])
         source.call("SET", "key", "value")
@@ -291,7 +299,9 @@ def wait_for_pending_meets(nodes: Sequence[Node]) -> None:
 
 
 def test_reset_and_forgotten_node_leaves_mixed_cluster_and_can_rejoin() -> None:
-    with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=TIMEOUT_MS) as nodes:
+    with running_node_processes(
+        clustrio_count=2, redis_count=2, formed=False, timeout_ms=TIMEOUT_MS
+    ) as nodes:
         *members, spare = nodes
         form_cluster(members)
         for joining in (spare, members[0]):

@@ -224,7 +224,9 @@ def test_restore_of_newer_payload_replicates_to_older_redis_replica(engine: Engi
 
 
 def test_cluster_with_newest_engines_reshards_and_fails_over_both_ways(engine: Engine) -> None:
-    with running_node_processes(clustrio=3, redis=2, formed=False, timeout_ms=1500) as nodes:
+    with running_node_processes(
+        clustrio_count=3, redis_count=2, formed=False, timeout_ms=1500
+    ) as nodes:
         ours, our_replica, other, theirs, their_replica = nodes
         form_cluster([ours, theirs, other], [(their_replica, ours), (our_replica, theirs)])
         # The first 20 slots are moved below, and half of them have a key.
@@ -358,7 +360,9 @@ def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: 
         pytest.skip("only Valkey has SHUTDOWN FAILOVER")
     # The node timeout is so long that an automatic failover wouldn't finish in time.
     timeout_ms = int(DEFAULT_WAIT_TIMEOUT_S * 1000)
-    with running_node_processes(clustrio=3, redis=2, formed=False, timeout_ms=timeout_ms) as nodes:
+    with running_node_processes(
+        clustrio_count=3, redis_count=2, formed=False, timeout_ms=timeout_ms
+    ) as nodes:
         ours, our_replica, other, theirs, their_replica = nodes
         form_cluster([ours, theirs, other], [(their_replica, ours), (our_replica, theirs)])
         for primary, replica in ((ours, their_replica), (theirs, our_replica)):
@@ -471,9 +475,9 @@ def test_planner_does_not_change_cluster_that_contains_redis_node(engine: Engine
 
     with (
         running_node_processes(
-            clustrio=2, formed=False, options={"cluster-join": "127.0.0.1:1"}
+            clustrio_count=2, formed=False, options={"cluster-join": "127.0.0.1:1"}
         ) as ours,
-        running_node_processes(redis=1, formed=False) as (theirs,),
+        running_node_processes(redis_count=1, formed=False) as (theirs,),
     ):
         form_cluster([*ours, theirs])
         wait_for(lambda: all(plan(node).startswith("off") for node in ours))
@@ -491,7 +495,9 @@ def test_election_ends_the_outage_if_a_clustrio_primary_returns_after_its_fail(
     engine: Engine,
 ) -> None:
     """The other server keeps the FAIL flag, so the Clustrio voter must not refuse its vote."""
-    with running_node_processes(clustrio=2, redis=2, formed=False, timeout_ms=4000) as nodes:
+    with running_node_processes(
+        clustrio_count=2, redis_count=2, formed=False, timeout_ms=4000
+    ) as nodes:
         primary, our_voter, their_voter, replica = nodes
         form_cluster([primary, our_voter, their_voter], [(replica, primary)])
         primary.call("SET", "b", "value")

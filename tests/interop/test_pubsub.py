@@ -35,7 +35,7 @@ pytestmark = pytest.mark.slow
 def nodes() -> Iterator[list[Node]]:
     """Start a cluster of two Clustrio nodes and one Redis node."""
     own_count = 0 if os.environ.get(SERVER_COMMAND_VARIABLE) else 2
-    with running_node_processes(clustrio=own_count, redis=3 - own_count) as started:
+    with running_node_processes(clustrio_count=own_count, redis_count=3 - own_count) as started:
         yield started
 
 

@@ -12,8 +12,8 @@ from .views import take_snapshot, unhealthy_reason, wait_while_pending
 
 @contextmanager
 def running_node_processes(
-    clustrio: int = 0,
-    redis: int = 0,
+    clustrio_count: int = 0,
+    redis_count: int = 0,
     *,
     formed: bool = True,
     replicas: int = 0,
@@ -24,9 +24,9 @@ def running_node_processes(
 
     `replicas` is the number of replicas per primary. The primaries come first.
     """
-    node_count = clustrio + redis
+    node_count = clustrio_count + redis_count
     shard_count = node_count // (1 + replicas)
-    redis_node_numbers = range(clustrio + 1, node_count + 1)  # Nodes are numbered from 1.
+    redis_node_numbers = range(clustrio_count + 1, node_count + 1)  # Nodes are numbered from 1.
     with LocalCluster(
         shard_count,
         replicas,
