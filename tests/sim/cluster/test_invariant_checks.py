@@ -86,21 +86,24 @@ def test_aof_gets_time_to_sync_a_slot_that_left_and_returned_between_two_checks(
     assert not cluster.log_lines_containing("violation")
 
 
-@pytest.mark.parametrize("is_paused", [False, True])
+@pytest.mark.parametrize(
+    ("running_s", "paused_s", "is_expected"), [(3, 0, True), (0, 3, False), (4, 3, True)]
+)
 def test_only_a_running_process_must_have_synced_old_writes_before_a_power_failure(
-    simulate: SimulatedClusterFactory, is_paused: bool
+    simulate: SimulatedClusterFactory, running_s: int, paused_s: int, is_expected: bool
 ) -> None:
     cluster = simulate.classic(0, appendonly="yes", appendfsync="everysec")
     (node,) = cluster.nodes
     ledger = start_checks(cluster).ledger
     assert node.call("SET", "{b}key", "<00001>") == b"OK"
     ledger.add(b"<00001>", "{b}key", node, None)
-    if is_paused:
+    cluster.run(running_s)
+    if paused_s:
         node.pause()
-    cluster.run(3)
+        cluster.run(paused_s)
     node.power_off()
     ledger.expect_writes_after_restart(node, "{b}", {b"<00001>"}, owned_since=0)
-    assert bool(ledger._expected_on_disk[node.disk].get("{b}")) is not is_paused
+    assert bool(ledger._expected_on_disk[node.disk].get("{b}")) is is_expected
 
 
 def test_calm_episodes_wait_for_a_replica_whose_link_to_its_rebooted_primary_is_half_open(
