@@ -299,8 +299,8 @@ class Snapshot:
         database = saver.database
         if self._selected_keys(slot) is not None:
             return database.mark_batch_saved(slot, start)
-        encoded, count, others, next_cursor = database.read_snapshot_batch(
-            slot, start, self.layout.long_string_encoder, self.chunk_bytes, only_unsaved=True
+        encoded, count, others, next_cursor = database.read_unsaved_batch(
+            slot, start, self.layout.long_string_encoder, self.chunk_bytes
         )
         if count:
             self.append_encoded_keys(saver.database_index, encoded, count)

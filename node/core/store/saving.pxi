@@ -55,8 +55,15 @@ cdef class SnapshotStore(AccessStats):
         expire_at_ms = expiry_of(entry) if entry.shape & VOLATILE else None
         return key_object(entry), self.value_object(entry), expire_at_ms
 
-    def read_snapshot_batch(self, uint32_t number, uint32_t start, tuple texts, size_t max_bytes,
-                  bint only_unsaved):
+    def read_snapshot_batch(self, uint32_t number, uint32_t start, tuple texts, size_t max_bytes):
+        return self._read_batch(number, start, texts, max_bytes, only_unsaved=False)
+
+    def read_unsaved_batch(self, uint32_t number, uint32_t start, tuple texts, size_t max_bytes):
+        return self._read_batch(number, start, texts, max_bytes, only_unsaved=True)
+
+    cdef tuple _read_batch(
+            self, uint32_t number, uint32_t start, tuple texts, size_t max_bytes,
+            bint only_unsaved):
         cdef Slot *slot = &self.slots[number % SLOT_COUNT]
         cdef size_t longest = 0 if texts is None else texts[0]
         cdef size_t count = 0

@@ -87,22 +87,25 @@ class SnapshotStore(AccessStats):
     # next position (0 when finished). The store may change between calls.
 
     def read_snapshot_batch(
-        self,
-        slot: int,
-        start: int,
-        texts: LongStringEncoder | None,
-        max_bytes: int,
-        only_unsaved: bool,
+        self, slot: int, start: int, texts: LongStringEncoder | None, max_bytes: int
     ) -> tuple[bytes, int, list[SnapshotItem], int]:
         """Read about `max_bytes` of a slot for a snapshot.
 
-        Return the encoded keys, their count, the other keys and the next position. With
-        `only_unsaved`, the encoded keys are marked as saved, and the caller must mark the others.
-        The pure-Python core never encodes keys here.
+        Return the encoded keys, their count, the other keys and the next position. The pure-Python
+        core never encodes keys here.
         """
-        keys = self._values[slot]
-        keys_to_save = self._unsaved.get(slot, ()) if only_unsaved else keys
-        return b"", 0, [self._snapshot_item(slot, key) for key in keys if key in keys_to_save], 0
+        return b"", 0, [self._snapshot_item(slot, key) for key in self._values[slot]], 0
+
+    def read_unsaved_batch(
+        self, slot: int, start: int, texts: LongStringEncoder | None, max_bytes: int
+    ) -> tuple[bytes, int, list[SnapshotItem], int]:
+        """Like `read_snapshot_batch`, but skip the keys that have been saved.
+
+        The encoded keys are marked as saved, and the caller must mark the others.
+        """
+        unsaved = self._unsaved.get(slot, ())
+        items = [self._snapshot_item(slot, key) for key in self._values[slot] if key in unsaved]
+        return b"", 0, items, 0
 
     def unsaved_values(self, slot: int, start: int) -> tuple[list[Any], int]:
         """Return the values of a batch of unsaved keys. Strings may be omitted."""

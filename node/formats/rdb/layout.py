@@ -89,7 +89,7 @@ def _encode_dataset_chunks(
             start: int | None = None
             while start != 0:
                 encoded, _, others, start = database.read_snapshot_batch(
-                    slot, start or 0, layout.long_string_encoder, chunk_bytes, only_unsaved=False
+                    slot, start or 0, layout.long_string_encoder, chunk_bytes
                 )
                 yield encoded
                 for item in others:

@@ -233,7 +233,7 @@ class SlotExport:
                 start = None
                 while start != 0 and database.count_keys_in_slot(slot):
                     run, count, others, start = database.read_snapshot_batch(
-                        slot, start or 0, encoder, RUN_BYTES, only_unsaved=False
+                        slot, start or 0, encoder, RUN_BYTES
                     )
                     if run:
                         self.sent_key_count += count

@@ -145,7 +145,7 @@ def test_snapshot_of_growing_slot_saves_each_original_key_once(seed: int) -> Non
     position = 0
     added = _KEY_COUNT
     while True:
-        _, _, items, position = store.read_snapshot_batch(_SLOT, position, None, 100_000, True)
+        _, _, items, position = store.read_unsaved_batch(_SLOT, position, None, 100_000)
         saved += [key for key, _, _ in items]
         if not position:
             break
@@ -210,7 +210,7 @@ def test_snapshot_is_point_in_time_while_slot_tables_split_and_merge(seed: int) 
     position = 0
     added = _KEY_COUNT
     while True:
-        _, _, items, position = store.read_snapshot_batch(_SLOT, position, None, 10_000, True)
+        _, _, items, position = store.read_unsaved_batch(_SLOT, position, None, 10_000)
         for key, value, _ in items:
             store.mark_saved(key)
             saved.append((key, value))

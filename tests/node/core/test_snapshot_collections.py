@@ -112,7 +112,7 @@ def test_core_and_python_write_and_load_same_keys(seed: int, compress: bool) -> 
         database.set_expiry(key, expire_at_ms)
         encoded.append(b"".join(layout.encode_key_chunks(database, (key, value, expire_at_ms))))
         data, count, _, _ = database.read_snapshot_batch(
-            key_slot(key), 0, layout.long_string_encoder, 1 << 20, False
+            key_slot(key), 0, layout.long_string_encoder, 1 << 20
         )
         database.delete(key)
         if count or number < len(_SAMPLES):
