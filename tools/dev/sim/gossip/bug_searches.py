@@ -130,7 +130,7 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "rank_without_id": BugSearch("elections", 10),
     "elect_without_data": BugSearch(
         "elections",
-        120,
+        300,
         {
             "faults": ("kill", "wipe", "replicate"),
             "primary_count": 3,
