@@ -192,6 +192,7 @@ def test_cache_answers_as_many_requests_as_the_plain_function(name: str, seed: i
 
 @pytest.mark.ci_cases("8")
 @pytest.mark.parametrize("count", [8, 200])
+@pytest.mark.timeout(1200)  # 200 scenarios take a minute of CPU time.
 def test_cache_answers_as_many_requests_in_generated_scenarios(count: int, seed: int) -> None:
     scenarios = generate_scenarios(random.Random(seed), count)
     shares = {each: share_of_plain_answers(each, seed) for each in scenarios}
