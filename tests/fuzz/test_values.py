@@ -170,6 +170,7 @@ def test_states_that_colliding_writes_reach_can_be_loaded_and_replicated(
     for _ in range(rounds * scale * _SEQUENCES_PER_ROUND.get(family, 1)):
         node.call("FLUSHALL")
         replica.apply(*_take_propagated_commands(node))
+        _free_flushed_keys(node, replica.node, other.node)
         sequence = WriteSequence(forms, random)
         history: list[Command] = []
         for _ in range(_REQUESTS_PER_ROUND):
@@ -192,6 +193,12 @@ def test_states_that_colliding_writes_reach_can_be_loaded_and_replicated(
                 if method != _KEYS_ONLY_METHOD:
                     assert _state_of_indexes(other.node) == indexes, f"{method} differs"
     assert change_count, "no request has changed anything"
+
+
+def _free_flushed_keys(*nodes: MemoryNode) -> None:
+    """A server frees them in the background, but these nodes run no background work."""
+    for node in nodes:
+        node.session.context.lazy_free.step(lambda: False)
 
 
 def _assert_values_can_be_restored(*nodes: MemoryNode) -> None:
