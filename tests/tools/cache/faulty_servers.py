@@ -20,6 +20,7 @@ from clustrio.tools.cache.connections.event_loops import (
 )
 from clustrio.tools.cache.connections.servers import ServerConnections
 from clustrio.tools.local.fault_kinds import CLUSTER, FAULT_KINDS, SERVER, faults_of
+from clustrio.tools.local.node import Node
 
 from ...support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 
@@ -103,12 +104,26 @@ def _sentinel(group: LocalSentinel) -> Deployment:
     return Deployment(urls, {}, lambda key: True, inject, recover)
 
 
+def _wait_until_all_nodes_list_replicas(cluster: LocalCluster) -> None:
+    """CLUSTER SLOTS omits a replica until the node has heard that it received something."""
+    for primary in cluster.nodes[: cluster.primaries]:
+        primary.call("FLUSHALL")
+
+    def lists_replicas(node: Node) -> bool:
+        ranges: Any = node.call("CLUSTER", "SLOTS")
+        return all(replicas for _first, _last, _primary, *replicas in ranges)
+
+    wait_for(lambda: all(map(lists_replicas, cluster.nodes)))
+
+
 def _cluster(cluster: LocalCluster, quorum: int) -> Deployment:
     target = cluster.node(2)
     replica = cluster.node(5)
     slots = target.myself().slots
     target_id = target.node_id
     cluster.wait_for_ok()
+    if quorum > 1:
+        _wait_until_all_nodes_list_replicas(cluster)
 
     def inject(fault: str, keys: list[bytes]) -> None:
         target.wait_for_replicas()
