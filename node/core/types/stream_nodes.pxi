@@ -80,6 +80,16 @@ cdef const char *entry_before(const char *at) noexcept:
     return at
 
 
+cdef void drop_last_deleted(IdBlock *node) noexcept:
+    """Remove the last entry, which must already be deleted."""
+    cdef const char *end = node.at + node.size
+    cdef const char *element_count = end - element_size_before(end)
+    node.elements -= <uint32_t>number_of(element_count) + 1
+    node.size = <uint32_t>(entry_before(end) - node.at)
+    node.start = min(node.start, node.size)
+    node.deleted -= 1
+
+
 cdef tuple fields_of(IdBlock *node, StreamEntry *entry):
     cdef const char *name = node.at + element_size_at(node.at)
     cdef const char *at = entry.texts

@@ -59,6 +59,12 @@ class StreamNode:
         self.entries.append(entry)
         self._body_bytes += sum(map(len, self._encode_entry(entry)))
 
+    def drop_last_deleted(self) -> None:
+        """Remove the last entry, which must already be deleted."""
+        entry = self.entries.pop()
+        self._body_bytes -= sum(map(len, self._encode_entry(entry)))
+        self.deleted_ids.remove(entry[0])
+
     def is_full(self, fields: Fields, limits: EncodingLimits) -> bool:
         """Return whether Redis would start a new node for an entry with these fields."""
         max_size = limits.stream_node_max_bytes

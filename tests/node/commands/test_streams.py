@@ -2,6 +2,8 @@
 propagated.
 """
 
+from typing import Any
+
 import pytest
 
 from clustrio.node.dispatch.session import ClientKind
@@ -199,14 +201,35 @@ def test_xdelex_and_xackdel_reject_invalid_arguments(
 # --- counters --------------------------------------------------------------------------------
 
 
-def test_xsetid_rejects_id_below_a_deleted_entry_that_a_snapshot_would_contain(
-    node: MemoryNode,
+@pytest.mark.parametrize(
+    ("deletions", "remaining"),
+    [
+        ([["XDEL", "s", 5]], [b"1-0"]),
+        ([["XDEL", "s", 5], ["XTRIM", "s", "MINID", 5]], []),
+    ],
+    ids=["live entry", "only deleted entries"],
+)
+def test_xsetid_accepts_id_below_a_deleted_entry_and_leaves_a_valid_stream(
+    node: MemoryNode, deletions: list[list[str | int]], remaining: list[bytes]
 ) -> None:
-    node.send(["XADD", "s", 1, "a", "b"], ["XADD", "s", 5, "a", "b"], ["XDEL", "s", 5])
+    """Deleted entries can't matter, because a primary and its replica may store different ones."""
+    node.send(["XADD", "s", 1, "a", "b"], ["XADD", "s", 5, "a", "b"], *deletions)
     assert node.call("XSETID", "s", 10, "MAXDELETEDID", "0-1") == "OK"
-    assert "smaller than the target stream top item" in node.call("XSETID", "s", 2)
-    assert node.call("XSETID", "s", 5) == "OK"
+    assert node.call("XSETID", "s", 2) == "OK"
+    assert node.call("XADD", "s", 3, "a", "b") == b"3-0"
     assert node.call("RESTORE", "copy", 0, node.call("DUMP", "s")) == "OK"
+    assert [each for each, _ in node.call("XRANGE", "copy", "-", "+")] == [*remaining, b"3-0"]
+
+
+def test_stream_with_a_deleted_entry_above_its_last_id_can_be_restored(node: MemoryNode) -> None:
+    """Redis saves such a stream after XSETID."""
+    node.send(["XADD", "s", "0-1", "a", "b"], ["XADD", "s", "0-5", "a", "b"], ["XDEL", "s", "0-5"])
+    stream: Any = node.machine.keyspace.database(0).get_even_if_expired(b"s")
+    stream.max_deleted_id = 1
+    stream.last_id = 2
+    assert node.call("RESTORE", "copy", 0, node.call("DUMP", "s")) == "OK"
+    assert node.call("XADD", "copy", "0-3", "a", "b") == b"0-3"
+    assert node.call("RESTORE", "second", 0, node.call("DUMP", "copy")) == "OK"
 
 
 def test_idempotent_id_that_is_reused_after_expiring_can_be_replayed(node: MemoryNode) -> None:

@@ -168,6 +168,12 @@ def test_compiled_stream_matches_pure_stream_on_random_operations(
         elif action < 64:
             lowest = ids[-min(rng.randrange(1, 400), len(ids))]
             streams.call("trim_below", lowest, rng.random() < 0.5, rng.choice([0, 0, 20]))
+        elif action < 66:
+            # The next entries get lower IDs than the deleted ones, as they can after XSETID.
+            for entry_id in ids[-rng.randrange(1, 6) :]:
+                streams.call("delete", entry_id)
+            last = streams.call("last_entry_id")
+            streams.call("drop_deleted_above", last)
         elif action < 80:
             low, high = sorted(rng.choices([0, *ids[-300:], LARGEST_ID], k=2))
             streams.call("range", low, high, rng.randrange(5))
