@@ -1,4 +1,4 @@
-# Every target works in a fresh clone, and only needs make and Python 3.11 or later.
+# Every target works in a fresh clone, and only needs make and Python 3.14 or later.
 # `make check`, `make format` and `make docs` also need npm. Run `make help` to list the targets.
 
 PYTHON ?= python3
@@ -29,7 +29,7 @@ PIP_WHEELS := $(PIP) --only-binary :all: --require-hashes --no-deps --requiremen
 # Without an index, this fails if the locked packages don't satisfy pyproject.toml.
 PIP_EDITABLE := CLUSTRIO_PURE=1 $(PIP) --no-index --no-build-isolation --editable
 UV := $(VENV)/uv/bin/uv
-LOCK = $(UV) pip compile --quiet --universal --python-version 3.11 --generate-hashes \
+LOCK = $(UV) pip compile --quiet --universal --python-version 3.14 --generate-hashes \
 	--no-annotate --custom-compile-command 'make lock' $(LOCK_ARGUMENTS) --output-file
 export PYTHONDONTWRITEBYTECODE =
 LISTED = $(PYTHON) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))$(1), sep="\n")'
@@ -99,8 +99,8 @@ help: ## list the targets
 install: $(STAMP) core ## create the virtual environment and install everything into it
 
 $(BUILD_TOOLS): $(LOCKS)/build.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
-		echo "Clustrio needs Python 3.11 or later: make PYTHON=/path/to/python3.11" >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { \
+		echo "Clustrio needs Python 3.14 or later: make PYTHON=/path/to/python3.14" >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' || { \
 		echo "python3 can't create virtual environments: install its venv module" >&2; \
 		echo "(Debian and Ubuntu: apt-get install python3-venv)" >&2; exit 1; }
@@ -121,8 +121,7 @@ $(RUNTIME): $(BUILD_TOOLS) pyproject.toml setup.py $(LOCKS)/base.txt $(LOCKS)/al
 		$(PIP_LOCKED) $(LOCKS)/base.txt; \
 	else \
 		echo "$$output" >&2; \
-		echo "found no wheel for $$package, and can't build it because $$obstacle" >&2; \
-		echo "Python 3.11 to 3.14 need no compiler: make clean up PYTHON=python3.14" >&2; exit 1; \
+		echo "found no wheel for $$package, and can't build it because $$obstacle" >&2; exit 1; \
 	fi
 	@if $(PIP_WHEELS) $(LOCKS)/all.txt; then $(PIP_EDITABLE) '.[all]'; else \
 		echo "continuing without the optional dependencies" >&2; $(PIP_EDITABLE) .; fi

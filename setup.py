@@ -39,16 +39,16 @@ CORE_EXTENSION = Extension(
     # Fused multiply-add would change the rounding of positions and distances.
     extra_compile_args=[*OPTIMIZATION_FLAGS, *WARNING_FLAGS, "-ffp-contract=off"],
     optional=PURE_PYTHON_REQUESTED != "0",
-    # Use the limited API, so that one wheel supports Python 3.11 and later. The only cost is 0.2 us
+    # Use the limited API, so that one wheel supports Python 3.14 and later. The only cost is 0.2 us
     # per call to a Python function.
-    define_macros=[("Py_LIMITED_API", "0x030b0000"), ("CYTHON_LIMITED_API", "1")],
+    define_macros=[("Py_LIMITED_API", "0x030e0000"), ("CYTHON_LIMITED_API", "1")],
     py_limited_api=True,
 )
 
 
 def can_build(source, *flags):
     """Return whether the compiler that setuptools uses can turn C code into a shared library."""
-    # Since Python 3.12, these modules only exist once setuptools has been imported.
+    # These modules only exist once setuptools has been imported.
     from distutils.ccompiler import new_compiler
     from distutils.sysconfig import customize_compiler
 
@@ -63,7 +63,7 @@ def can_build(source, *flags):
                 [*compiler.linker_so, *flags, f"{stem}.o", "-o", f"{stem}.so"],
             ):
                 subprocess.run(command, capture_output=True, check=True)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             return False
     return True
 
@@ -140,7 +140,7 @@ class BuildCore(build_ext):
 CORE_SETUP_KWARGS = {
     "ext_modules": [CORE_EXTENSION],
     "cmdclass": {"build_ext": BuildCore},
-    "options": {"bdist_wheel": {"py_limited_api": "cp311"}},
+    "options": {"bdist_wheel": {"py_limited_api": "cp314"}},
 }
 
 setup(

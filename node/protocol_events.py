@@ -25,15 +25,15 @@ class ShardMessageSent:
     """A member or the witness of a durable shard sent a message, such as a vote or an ACK."""
 
     shard_id: str
-    receiver: "NodeId"
-    message: "BusMessage"
+    receiver: NodeId
+    message: BusMessage
 
 
 @frozen
 class ShardRecordAppended:
     """The primary of a durable shard added a shard record to its log."""
 
-    entry: "ConfigEntry"
+    entry: ConfigEntry
 
 
 @frozen
@@ -77,15 +77,15 @@ class MigrationStepped:
     """An atomic slot migration entered a new state, as named by CLUSTER GETSLOTMIGRATIONS."""
 
     state: str
-    source_id: "NodeId"
-    target_id: "NodeId"
+    source_id: NodeId
+    target_id: NodeId
 
 
 @frozen
 class ReplicaSkipped:
     """A primary settled its stream up to an offset without a member of its shard."""
 
-    replica_id: "NodeId"
+    replica_id: NodeId
     offset: int
 
 

@@ -258,7 +258,7 @@ class _Diagnosis:
     multi_owner_slots: SlotSet
 
     @classmethod
-    def of(cls, primaries: Sequence[NodeView], search_several_owners: bool) -> "_Diagnosis":
+    def of(cls, primaries: Sequence[NodeView], search_several_owners: bool) -> _Diagnosis:
         covered = SlotSet()
         claimed_twice = SlotSet()
         stray = SlotSet()
@@ -291,7 +291,7 @@ class _SlotRepairBuilder:
     actions: list[RepairAction] = field(factory=list)
 
     @classmethod
-    def of(cls, slot: int, primaries: Sequence[NodeView]) -> "_SlotRepairBuilder":
+    def of(cls, slot: int, primaries: Sequence[NodeView]) -> _SlotRepairBuilder:
         assert 0 <= slot < SLOT_COUNT
         return cls(slot, primaries)
 

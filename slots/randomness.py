@@ -1,9 +1,7 @@
 """The interface of the seeded random number generator that is passed to pure code."""
 
 from collections.abc import MutableSequence, Sequence
-from typing import Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 
 class RandomGenerator(Protocol):
@@ -18,14 +16,14 @@ class RandomGenerator(Protocol):
     def getrandbits(self, count: int, /) -> int:
         """Return an integer with `count` random bits."""
 
-    def choice(self, items: Sequence[T], /) -> T:
+    def choice[T](self, items: Sequence[T], /) -> T:
         """Return a random item."""
 
-    def choices(self, population: Sequence[T], weights: Sequence[int], /) -> list[T]:
+    def choices[T](self, population: Sequence[T], weights: Sequence[int], /) -> list[T]:
         """Return a list containing one item, chosen by weight."""
 
-    def sample(self, population: Sequence[T], k: int) -> list[T]:
+    def sample[T](self, population: Sequence[T], k: int) -> list[T]:
         """Return `k` distinct items in random order."""
 
-    def shuffle(self, items: MutableSequence[T], /) -> None:
+    def shuffle[T](self, items: MutableSequence[T], /) -> None:
         """Shuffle the items in place."""

@@ -77,7 +77,7 @@ def run_job(args: Sequence[str], deadline_s: float) -> tuple[int | None, str]:
         code: int | None = None
         try:
             code = process.wait(max(0.0, deadline_s - time.monotonic()))
-        except (subprocess.TimeoutExpired, KeyboardInterrupt):
+        except subprocess.TimeoutExpired, KeyboardInterrupt:
             pass
         finally:
             # The job's subprocesses are in its process group, so this stops them too.

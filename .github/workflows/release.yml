@@ -16,7 +16,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: make release
         env:
           SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.ref_name }}
@@ -33,11 +33,7 @@ jobs:
       fail-fast: false
       matrix:
         machine: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, macos-15-intel, windows-latest]
-        python: ["3.11", "3.12", "3.13", "3.14"]
-        # lupa has no wheels for Python 3.15 yet, so this job compiles it.
-        include:
-          - machine: ubuntu-latest
-            python: "3.15"
+        python: ["3.14", "3.15"]
     runs-on: ${{ matrix.machine }}
     steps:
       - uses: actions/checkout@v4
@@ -66,7 +62,7 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           name: packages
-      - run: docker run --rm --volume "$PWD:/work" --workdir /work python:3.13-alpine python tools/dev/release/smoke_test_install.py dist
+      - run: docker run --rm --volume "$PWD:/work" --workdir /work python:3.15-alpine python tools/dev/release/smoke_test_install.py dist
 
   publish:
     if: github.ref_type == 'tag'

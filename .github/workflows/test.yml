@@ -13,13 +13,16 @@ jobs:
       matrix:
         mode: [quick, sim, server, tools, sanitized]
     runs-on: ubuntu-latest
-    # Debian 12 with git, Python, a C compiler and npm; .ci/run installs the rest.
-    container: node:22-bookworm
+    # Debian 12 with git, Python and a C compiler; .ci/run installs the rest.
+    container: python:3.14-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
           fetch-depth: 2
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "26"
       - run: git config --system --add safe.directory '*'
       - run: .ci/run ${{ matrix.mode }}
         env:
@@ -35,7 +38,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: make test
       - run: make install test TESTS=tests
         if: ${{ !cancelled() }}
@@ -51,7 +54,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: make install
       - run: .venv/bin/python -m pip install --require-hashes --no-deps --requirement tools/dev/locks/release.txt
       - run: .venv/bin/python -m clustrio.tools.dev.release.windows dist --inplace
@@ -67,8 +70,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # The system's clocks have a lower resolution before Python 3.13.
-        python: ["3.11", "3.13"]
+        python: ["3.14", "3.15"]
     runs-on: windows-latest
     timeout-minutes: 60
     defaults:
@@ -96,12 +98,15 @@ jobs:
   # The tests visit only a few pages of the site.
   docs:
     runs-on: ubuntu-latest
-    container: node:22-bookworm
+    container: python:3.14-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: apt-get update && apt-get install --yes --no-install-recommends chromium-headless-shell python3-venv
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "26"
+      - run: apt-get update && apt-get install --yes --no-install-recommends chromium-headless-shell
       - run: make docs playwright
       - run: .venv/bin/python -m clustrio.tools.dev.docs check
       - uses: actions/upload-artifact@v4

@@ -80,7 +80,7 @@ class ParsedGossipSection:
         second = entry.pong_received_s
         self.reply_masks_by_second[second] = self.reply_masks_by_second.get(second, 0) | bit
 
-    def copy_entries_from(self, parsed: "ParsedGossipSection", mask: int) -> None:
+    def copy_entries_from(self, parsed: ParsedGossipSection, mask: int) -> None:
         """Copy the entries for the nodes in `mask` from another section."""
         for node_id in self.bit_index.ids_in(mask):
             self.healthy_entries[node_id] = parsed.healthy_entries[node_id]

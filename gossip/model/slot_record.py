@@ -123,7 +123,7 @@ class SlotRecord:
         arriving = self.arriving_slots & ~marked_slots(self.importing_from)
         return arriving | self.released_slots
 
-    def without_gained_slots(self, mask: int) -> "SlotRecord":
+    def without_gained_slots(self, mask: int) -> SlotRecord:
         """Return a record in which some slots are no longer gained.
 
         A partial gain loses its ID, because a receipt would let the source delete all of its keys.
@@ -134,7 +134,7 @@ class SlotRecord:
         )
         return evolve(self, gains=tuple(gain for gain in gains if gain.slots))
 
-    def without_slots(self, mask: int) -> "SlotRecord":
+    def without_slots(self, mask: int) -> SlotRecord:
         """Return a record in which some slots are neither gained nor released."""
         left = self.released_slots & ~mask
         release = evolve(self.release, slots=left) if self.release and left else None

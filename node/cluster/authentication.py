@@ -74,7 +74,7 @@ class Greeting(NamedTuple):
     requested_login: bytes
 
     @classmethod
-    def parse(cls, text: bytes) -> "Greeting":
+    def parse(cls, text: bytes) -> Greeting:
         """Parse an untrusted greeting. Raise ValueError if it is malformed."""
         if len(text) > HANDSHAKE_LINE_BYTES_MAX:
             raise ValueError("the greeting is too long")
@@ -130,7 +130,7 @@ class OutboundHandshake:
                 return self._answer_challenge(line[1:])
             self._signer.set_secrets(self._config.cluster_secrets)
             verdict = self._signer.verify_and_unwrap(bytes.fromhex(line[1:].decode()))
-        except (ValueError, SignatureError):
+        except ValueError, SignatureError:
             verdict = b""
         if verdict == _NO_SUCH_USER:
             raise UnknownUserError(f"The user is missing or disabled on {self._greeting.target_id}")

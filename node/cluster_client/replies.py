@@ -19,7 +19,7 @@ class TypedReply(NamedTuple):
     """A reply's type byte and value. In a map, keys and values alternate."""
 
     type_byte: bytes
-    value: "bytes | int | tuple[TypedReply, ...] | None"
+    value: bytes | int | tuple[TypedReply, ...] | None
 
     def __repr__(self) -> str:
         if isinstance(self.value, tuple):
@@ -43,7 +43,7 @@ class TypedReply(NamedTuple):
         return self.value
 
     @property
-    def items(self) -> "tuple[TypedReply, ...]":
+    def items(self) -> tuple[TypedReply, ...]:
         """The elements of an aggregate reply."""
         assert isinstance(self.value, tuple), self
         return self.value

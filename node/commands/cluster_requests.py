@@ -13,7 +13,7 @@ CLUSTER_TOPOLOGY_FLAGS: Final = "loading stale"
 CLUSTER_ADMIN_FLAGS: Final = "admin no_async_loading stale"
 
 
-def execute_cluster_request(session: Session, request: "ask.Request", cluster: Cluster) -> bytes:
+def execute_cluster_request(session: Session, request: ask.Request, cluster: Cluster) -> bytes:
     """Run a request in the gossip core and return the encoded reply."""
     answer = cluster.run_command(request)
     if isinstance(answer, ask.Refused):

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 command = command_group("cluster")
 
 
-def _require_planner(cluster: Cluster) -> "Planning":
+def _require_planner(cluster: Cluster) -> Planning:
     if cluster.planning is None:
         raise CommandError(b"ERR This node was started without cluster-join, so it has no plan")
     return cluster.planning

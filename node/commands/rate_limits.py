@@ -175,7 +175,7 @@ def _apply_rate_limit(
     request = RateLimitRequest(now, count, period, burst, cost, ttl_us)
     try:
         decision = _LIMITER_ALGORITHMS[kind](bytes(state or b""), request)
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise _WRONG_LIMITER_KIND from None
     # With valid parameters, only a state that another command has written can overflow a reply.
     numbers = (decision.remaining_quota, decision.retry_after_us, decision.reset_after_us)

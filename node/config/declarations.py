@@ -1,7 +1,5 @@
 """The combined set of all directives, and lookup by name."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from .declarations_cluster import ClusterDirectives, ReplicationDirectives, SecurityDirectives

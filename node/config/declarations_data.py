@@ -1,7 +1,5 @@
 """Directives for memory, encodings and client limits."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from ..values.producers import (

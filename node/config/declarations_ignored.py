@@ -4,8 +4,6 @@ They are accepted and reported by CONFIG so that existing configuration files an
 working.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from .directive import Directive, DirectiveSection, Trait

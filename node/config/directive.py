@@ -7,15 +7,11 @@
 * A `ValueKind` parses and formats values of one type, but doesn't store them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from enum import Flag, auto
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from attrs import frozen
-
-T = TypeVar("T")
 
 
 class InvalidConfigValueError(Exception):
@@ -60,7 +56,7 @@ class RewriteLine:
     is_appended_if_missing: bool
 
 
-class ValueKind(Generic[T]):
+class ValueKind[T]:
     """Parser and formatter for values of one type."""
 
     #: Whether the value can consist of several arguments.
@@ -93,7 +89,7 @@ class ValueKind(Generic[T]):
         return [RewriteLine(self.format_for_file(value), is_appended_if_missing=value != default)]
 
 
-class Directive(Generic[T]):
+class Directive[T]:
     """A directive. On a class, the attribute is the declaration; on an instance, the value."""
 
     def __init__(

@@ -4,8 +4,6 @@ Numbers are parsed exactly as strictly or loosely as in Redis, with the same err
 are `str`; bytes that aren't valid UTF-8 become surrogate escapes.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Final

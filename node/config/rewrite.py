@@ -9,8 +9,6 @@ The rules are the same as in Redis:
 * Lines that can't be parsed are kept, but commented out with `# ??? `.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -50,7 +50,7 @@ class Chore:
     latency_event: str
     #: Whether clients must be served between any two of its steps.
     is_once_per_turn: bool
-    _on_wake: Callable[["Chore"], None]
+    _on_wake: Callable[[Chore], None]
     is_awake: bool = False
     #: When the next step is due, even if clients are waiting.
     due_ns: int = 0

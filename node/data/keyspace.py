@@ -239,7 +239,7 @@ class Keyspace:
         for database in self._databases.values():
             self._configure_access_tracking(database)
 
-    def copy_access_metric_from(self, other: "Keyspace") -> None:
+    def copy_access_metric_from(self, other: Keyspace) -> None:
         """Copy the access metric of `other`, so that loaded keys keep their LRU or LFU data."""
         self._access_metric = other._access_metric
         self.adaptive_policy = other.adaptive_policy and AdaptivePolicy()
@@ -307,7 +307,7 @@ class Keyspace:
             for each in self._databases.values()
         )
 
-    def replace_keys_from(self, other: "Keyspace") -> None:
+    def replace_keys_from(self, other: Keyspace) -> None:
         """Replace all keys with those of `other`, a loaded snapshot that is then discarded."""
         for source in other.existing_databases():
             database = self.database(source.index)

@@ -7,14 +7,12 @@ for TYPE, OBJECT, COPY, DUMP, snapshots, DEBUG DIGEST and AOF rewrites. Built-in
 
 from collections.abc import Callable, Iterable, Iterator
 from types import GeneratorType
-from typing import Any, ClassVar, Final, Self, TypeVar
+from typing import Any, ClassVar, Final, Self
 
 from ..values.chunks import join_chunks
 from ..values.memory import bytes_object_size
 from ..values.numbers import INTEGER_MAXIMUM
 from .value_types import ValueType, register_value_type
-
-T = TypeVar("T")
 
 #: One element of a value's serialized form in a snapshot.
 SavedPart = int | float | bytes | bytearray
@@ -40,7 +38,7 @@ class SavedParts(Iterator[Any]):
         part = next(self._parts)
         return join_chunks(part) if isinstance(part, GeneratorType) else part
 
-    def _next_of_type(self, kind: type[T]) -> T:
+    def _next_of_type[T](self, kind: type[T]) -> T:
         return _require_type(self.__next__(), kind)
 
     def integer(self, minimum: int = 0, maximum: int = INTEGER_MAXIMUM) -> int:
@@ -84,7 +82,7 @@ class SavedParts(Iterator[Any]):
         return buffer
 
 
-def _require_type(part: object, kind: type[T]) -> T:
+def _require_type[T](part: object, kind: type[T]) -> T:
     if not isinstance(part, kind):
         raise TypeError(f"a part is {type(part).__name__} instead of {kind.__name__}")
     return part

@@ -40,7 +40,7 @@ class Timer:
 
     def __init__(
         self,
-        timers: "Timers",
+        timers: Timers,
         name: str,
         run: Callable[[], object],
         compute_due_ms: Callable[[], int],

@@ -55,7 +55,7 @@ class Argument:
     #: Whether the token is repeated with each value.
     is_multiple_token: bool = False
     #: The members of a block, or the alternatives of a choice.
-    arguments: tuple["Argument", ...] = ()
+    arguments: tuple[Argument, ...] = ()
 
 
 class ArgumentSyntaxError(ValueError):
@@ -139,7 +139,7 @@ class _ArgumentDraft:
     is_optional: bool = False
     is_multiple: bool = False
     is_multiple_token: bool = False
-    children: list["_ArgumentDraft"] = field(factory=list)
+    children: list[_ArgumentDraft] = field(factory=list)
 
 
 class _Parser:

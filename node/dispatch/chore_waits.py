@@ -24,7 +24,7 @@ class ChoreWait(Wait):
         self,
         clients: Clients,
         session: Session,
-        release: Callable[["ChoreWait"], None] = lambda wait: None,
+        release: Callable[[ChoreWait], None] = lambda wait: None,
     ) -> None:
         super().__init__(lambda: release(self))
         self._clients = clients

@@ -87,7 +87,7 @@ class NodeContext:
         self.chores.record_latency = self.request_stats.latency.record_duration
         self.observers = Observers()
 
-    def report_failed_assertion(self, event: "AssertionFailed") -> None:
+    def report_failed_assertion(self, event: AssertionFailed) -> None:
         """Log and count an action that this node refused because it would break the protocol."""
         self.request_stats.failed_assertions += 1
         self.log.warning(

@@ -9,27 +9,28 @@ Parts are looked up once, when the node is built. Only the name of a type counts
 standalone server can use the stand-ins in `cluster_mode.py`.
 """
 
+from annotationlib import Format, get_annotations
 from collections.abc import Callable
 from functools import cache, partial
 from itertools import takewhile
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from ..errors import CommandError
-
-T = TypeVar("T")
 
 #: Only the cluster's parts are optional, so a missing part means that cluster mode is off.
 _CLUSTER_DISABLED_ERROR: Final = CommandError(b"ERR This instance has cluster support disabled")
 
 
 @cache
-def _parameter_types(function: Callable[..., object], skip_count: int) -> dict[str, type[Any]]:
+def _parameter_types(function: Callable[..., object], skip_count: int) -> dict[str, Any]:
     """Return the parameter types of `function`, skipping the first `skip_count` parameters."""
     code = getattr(function, "__code__", None)
     if code is None:
         return {}  # A callable from the compiled core.
     names = code.co_varnames[skip_count : code.co_argcount]
-    return {name: function.__annotations__[name] for name in names}
+    # Some types are only imported for the type checker.
+    annotations = get_annotations(function, format=Format.FORWARDREF)
+    return {name: annotations[name] for name in names}
 
 
 def _name_of(annotation: object) -> str:
@@ -54,36 +55,34 @@ class NodeParts:
     def __init__(self) -> None:
         self._by_name: dict[str, object] = {NodeParts.__name__: self}
 
-    def add(self, part: T, kind: type | None = None) -> T:
+    def add[T](self, part: T, kind: type | None = None) -> T:
         """Register a part under its type, or under the Protocol `kind`."""
         name = (kind or type(part)).__name__
         assert name not in self._by_name, f"two parts are named {name}"
         self._by_name[name] = part
         return part
 
-    def get(self, part_type: type[T]) -> T | None:
+    def get[T](self, part_type: type[T]) -> T | None:
         """Return the part of the given type, or None if the node doesn't have one."""
         return cast("T | None", self._by_name.get(part_type.__name__))
 
-    def __getitem__(self, part_type: type[T]) -> T:
+    def __getitem__[T](self, part_type: type[T]) -> T:
         part = self.get(part_type)
         if part is None:
             raise _CLUSTER_DISABLED_ERROR
         return part
 
-    def construct(self, part_type: Callable[..., T], *rest: object) -> T:
+    def construct[T](self, part_type: Callable[..., T], *rest: object) -> T:
         """Create an object whose constructor takes parts first, and then `rest`."""
-        init = part_type.__init__
-        names = init.__code__.co_varnames[1 : init.__code__.co_argcount]
-        type_names = (_name_of(init.__annotations__[name]) for name in names)
+        type_names = map(_name_of, _parameter_types(part_type.__init__, 1).values())
         part_names = takewhile(self._by_name.__contains__, type_names)
         return part_type(*map(self._by_name.__getitem__, part_names), *rest)
 
-    def call_with_parts(self, function: Callable[..., T]) -> T:
+    def call_with_parts[T](self, function: Callable[..., T]) -> T:
         """Call a function that takes only parts as parameters."""
         return self.bind(function, 0)()
 
-    def bind(self, function: Callable[..., T], skip_count: int) -> Callable[..., T]:
+    def bind[T](self, function: Callable[..., T], skip_count: int) -> Callable[..., T]:
         """Bind parts to the parameters of `function`, except for the first `skip_count`."""
         if isinstance(function, HandlerFactoryUsingParts):
             return self.call_with_parts(function.factory)

@@ -79,7 +79,7 @@ class Budget:
         self._is_limited = is_limited
         self.renew()
 
-    def for_update(self) -> "Budget":
+    def for_update(self) -> Budget:
         """Return a fresh budget for an index update. Internal to this package.
 
         The same limits apply on replicas and while loading.

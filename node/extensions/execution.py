@@ -10,7 +10,7 @@
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import hiredis
 
@@ -28,9 +28,6 @@ from ..scripting.rules import ScriptPermissions
 from .running import THREAD_STATE
 from .watching import KeyChangeWatchers
 from .work import SuspendedCommands
-
-T = TypeVar("T")
-V = TypeVar("V", bound=Value)
 
 _READ_ONLY_CALL_PERMISSIONS: Final = ScriptPermissions(
     read_only=True, allow_oom=False, allow_cross_slot=False
@@ -92,7 +89,7 @@ class CallError(Error, CountedScriptCallError):
         super().__init__(reason, code)
 
 
-class Key(Generic[V]):
+class Key[V: Value]:
     """A key and its value, for commands that create, replace or delete it.
 
     @command("BF.RESERVE key error_rate capacity", "write denyoom")
@@ -152,7 +149,7 @@ class Key(Generic[V]):
         """Whether the key exists, regardless of its type."""
         return self._database.exists(self.name)
 
-    def sibling(self, name: bytes, *, is_write: bool = False) -> "Key[V]":
+    def sibling(self, name: bytes, *, is_write: bool = False) -> Key[V]:
         """Return another key in the same slot, for commands that look up keys themselves."""
         key: Key[V] = Key(name, self._value_type, self._database, is_write)
         if is_write:

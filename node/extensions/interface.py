@@ -34,9 +34,6 @@ from .execution import (
 )
 from .running import THREAD_STATE
 
-F = TypeVar("F", bound=Callable[..., Any])
-T = TypeVar("T")
-
 V = TypeVar("V", bound=Value)
 _WRONG_TYPE_AS_NONE_MARKER: Final = object()
 #: Like `T | None`, but `Maybe[T]` is also None if the key holds a value of another type.
@@ -46,7 +43,7 @@ OK: Final = Status(b"OK")
 _CALL_PARAMETER_NAME: Final = "call"
 
 
-def unchanged(result: T) -> T:
+def unchanged[T](result: T) -> T:
     """Mark the command as having changed nothing, so it isn't propagated; return `result`."""
     running = THREAD_STATE.running_command
     running.has_declared_no_change = True
@@ -110,7 +107,7 @@ def check_memory(size_bytes: int) -> None:
         raise Error(OUT_OF_MEMORY.text.decode(), code="")
 
 
-def command(
+def command[F: Callable[..., Any]](
     syntax: str,
     flags: str = "",
     *,
@@ -281,7 +278,7 @@ def _build_argument_reader(
     if takes_rest or (is_plain and not any(each.is_optional for each in arguments)):
         if not is_plain:
             raise TypeError("only simple arguments can precede `*args`")
-        converters = enumerate(map(find, arguments, annotations))
+        converters = enumerate(map(find, arguments, annotations, strict=False))
         return ArgumentReader(first, [(index, each) for index, each in converters if each], None)
     defaults = [each.default for each in parameters]
     return ArgumentReader(

@@ -18,7 +18,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import groupby, islice
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from ..core import HashValue, ListValue, SetValue, ZSetValue
 from ..data.database import Database
@@ -81,7 +81,6 @@ class _WatchCallback(NamedTuple):
         return self.key_matcher is not None or self.matches_by_value_class
 
 
-F = TypeVar("F", bound=Callable[[Change], None])
 _WATCH_CALLBACKS: Final[list[_WatchCallback]] = []
 _GET_DATABASE_INDEX: Final = itemgetter(0)
 #: The batch size when all keys are reported.
@@ -91,7 +90,9 @@ _BUILTIN_MODULES_PREFIX: Final = "clustrio.node.modules."
 MODULE_IMPORTERS: Final[dict[bytes, Callable[[], object]]] = {}
 
 
-def watches(pattern: str | type[Value] | None = None) -> Callable[[F], F]:
+def watches[F: Callable[[Change], None]](
+    pattern: str | type[Value] | None = None,
+) -> Callable[[F], F]:
     """Register a callback for changes to the keys that match a glob pattern.
 
     The callback receives a `Change`, and must return within 0.1 ms.

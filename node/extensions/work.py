@@ -152,7 +152,7 @@ class SuspendedCommands:
         self,
         session: Session,
         wait: Wait,
-        coroutine: "_Coroutine",
+        coroutine: _Coroutine,
         job: ThreadJob | AllShardsRequest,
     ) -> None:
         assert self._executor is not None
@@ -165,14 +165,14 @@ class SuspendedCommands:
         self._held_bytes_by_command[coroutine] = held_bytes
         self._total_held_bytes += held_bytes
 
-    def _release_held_bytes(self, coroutine: "_Coroutine") -> None:
+    def _release_held_bytes(self, coroutine: _Coroutine) -> None:
         self._total_held_bytes -= self._held_bytes_by_command.pop(coroutine, 0)
 
     def _on_job_done(
         self,
         session: Session,
         wait: Wait,
-        coroutine: "_Coroutine",
+        coroutine: _Coroutine,
         result: Any,
         failure: BaseException | None,
     ) -> None:

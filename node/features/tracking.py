@@ -42,7 +42,7 @@ _TABLE_ENTRY_OVERHEAD_BYTES: Final = 320
 class TrackingState(ClientFeature):
     """The tracking options of one session."""
 
-    def __init__(self, tracking: "ClientTracking") -> None:
+    def __init__(self, tracking: ClientTracking) -> None:
         self._client_tracking = tracking
         #: The ID of the session that gets the messages instead; 0 if there is none.
         self.redirect_id = 0

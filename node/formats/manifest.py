@@ -82,7 +82,7 @@ class Manifest:
             and not self.incremental_files
         )
 
-    def copy(self) -> "Manifest":
+    def copy(self) -> Manifest:
         """Return a copy that can be modified, and discarded if saving it fails."""
         return Manifest(
             self.appendfilename,

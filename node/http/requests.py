@@ -8,14 +8,12 @@ import re
 from base64 import b64decode
 from collections.abc import Mapping
 from ipaddress import ip_address
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 from attrs import frozen
 
 from .conversation import HttpError, Request, encode_headers
-
-Value = TypeVar("Value")
 
 KEY_BYTES_MAX: Final = 250
 VALUE_BYTES_MAX: Final = 1024 * 1024
@@ -283,7 +281,7 @@ def _parse_put(key: bytes, query: str, request: Request) -> Put:
     return Put(key, value, ttl, _precondition_to_set_options(request))
 
 
-def _dict_without_duplicates(pairs: list[tuple[str, Value]]) -> dict[str, Value]:
+def _dict_without_duplicates[Value](pairs: list[tuple[str, Value]]) -> dict[str, Value]:
     """Build a dict from pairs. Raise HttpError if a name is duplicated."""
     fields = dict(pairs)
     if len(fields) < len(pairs):
@@ -325,7 +323,7 @@ def _content_type(request: Request) -> str:
 def _parse_json_object(body: bytes, *known: str) -> dict[str, object]:
     try:
         fields = json.loads(body, object_pairs_hook=_dict_without_duplicates)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         fields = None
     if not isinstance(fields, dict):
         raise HttpError(400, "the body is not a JSON object", f"send an object with {known[0]!r}")

@@ -72,7 +72,7 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
         yield self.counters.tobytes()
 
     @classmethod
-    def load(cls, parts: SavedParts, version: int) -> "CountMinSketch":
+    def load(cls, parts: SavedParts, version: int) -> CountMinSketch:
         width = parts.integer(1)
         depth = parts.integer(1)
         total = parts.uint64()
@@ -223,7 +223,7 @@ def merge(key: Key[CountMinSketch], number: bytes, *args: bytes) -> Status:
     return OK
 
 
-def _weighted_sum(sources: Sequence[CountMinSketch], weights: Sequence[int]) -> "array[int]":
+def _weighted_sum(sources: Sequence[CountMinSketch], weights: Sequence[int]) -> array[int]:
     """Return the weighted sum of the sketches' counters."""
     weighted = [
         source.counters if weight == 1 else map(weight.__mul__, source.counters)

@@ -190,7 +190,7 @@ class TopK(Value, name="TopK-TYPE"):
             yield (entry.item or b"") + b"\0"
 
     @classmethod
-    def load(cls, parts: SavedParts, version: int) -> "TopK":
+    def load(cls, parts: SavedParts, version: int) -> TopK:
         size = parts.integer(1)
         width = parts.integer(1)
         depth = parts.integer(1)

@@ -63,7 +63,7 @@ class _LargeValue:
 class _DatabaseSaver:
     """A database's `Saver`, which tracks its unsaved keys and the cursor."""
 
-    def __init__(self, snapshot: "Snapshot", database: Database, index: int) -> None:
+    def __init__(self, snapshot: Snapshot, database: Database, index: int) -> None:
         self._snapshot = snapshot
         self.database = database
         #: The number of the database in the file; SWAPDB doesn't change it.
@@ -106,7 +106,7 @@ class _DatabaseSaver:
                 self._snapshot.queue_for_rdb_version_scan(holder, [slot])
                 holder.database.adopt_slot(slot, database)
 
-    def _create_flushed_keys_saver(self) -> "_DatabaseSaver":
+    def _create_flushed_keys_saver(self) -> _DatabaseSaver:
         """Create a hidden database to hold flushed keys."""
         database = self._snapshot.keyspace.new_database(self.database_index, Effects())
         database.set_collection_accounting(self.database.tracks_collection_sizes)

@@ -28,7 +28,7 @@ _SIGNAL_EXIT_CODE_BASE: Final = 128
 
 def start(
     args: Sequence[str], environment: Mapping[str, str], *, spared_script: str
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     """Start a command, and return its reaper. May raise OSError, like `Popen`.
 
     spared_script: a shell that runs this script isn't killed, because it cleans up after a killed

@@ -115,7 +115,7 @@ if sys.platform == "win32":
     def _last_error() -> OSError:
         return ctypes.WinError(ctypes.get_last_error())
 
-    def _retry_while_busy(action: Callable[[], T], path: StrPath, *busy_codes: int) -> T:
+    def _retry_while_busy[T](action: Callable[[], T], path: StrPath, *busy_codes: int) -> T:
         """Call `action`, retrying while the file is in use. Errors get the usual POSIX texts."""
         waited_s = 0.0
         pause_s = 0.001

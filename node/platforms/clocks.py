@@ -28,12 +28,10 @@ def _load_private_time_module() -> Any:
 
 
 _unpatched_time_module: Final = _load_private_time_module()
-#: Before Python 3.13, `time.monotonic` advances in steps of 16 ms on Windows.
-_MONOTONIC_CLOCK_NAME: Final = "perf_counter" if sys.platform == "win32" else "monotonic"
 
 #: The compiled core's `now_ns` must read the same clock, because their values are compared.
-monotonic: Callable[[], float] = getattr(_unpatched_time_module, _MONOTONIC_CLOCK_NAME)
-monotonic_ns: Callable[[], int] = getattr(_unpatched_time_module, f"{_MONOTONIC_CLOCK_NAME}_ns")
+monotonic: Callable[[], float] = _unpatched_time_module.monotonic
+monotonic_ns: Callable[[], int] = _unpatched_time_module.monotonic_ns
 
 #: A monotonic clock that also advances while the machine is suspended.
 monotonic_with_suspend_ns: Callable[[], int]

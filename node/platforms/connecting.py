@@ -1,5 +1,7 @@
 """Blocking TCP connections. Unlike `sockets`, this module doesn't import trio, which is slow."""
 
+from __future__ import annotations
+
 import socket
 import sys
 from contextlib import suppress
@@ -76,7 +78,7 @@ else:
         return socket.create_connection((host, port), timeout_s)
 
 
-def set_tcp_options(connection: "socket.socket | trio.socket.SocketType", keepalive_s: int) -> None:
+def set_tcp_options(connection: socket.socket | trio.socket.SocketType, keepalive_s: int) -> None:
     """Enable TCP_NODELAY, and detect a dead peer after about twice `keepalive_s` of silence."""
     with suppress(OSError):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

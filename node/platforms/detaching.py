@@ -39,7 +39,7 @@ def wait_for_interrupt() -> NoReturn:
         time.sleep(_SIGNAL_CHECK_INTERVAL_S)
 
 
-def start_detached(command: Sequence[str]) -> "subprocess.Popen[bytes]":
+def start_detached(command: Sequence[str]) -> subprocess.Popen[bytes]:
     """Start a program that isn't affected by this process or its terminal ending.
 
     Its standard input is a pipe. So is its standard output, which also carries its errors.

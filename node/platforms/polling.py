@@ -109,7 +109,7 @@ if sys.platform == "win32":
                 pass
             return events
 
-        def _build_fd_set(self, event: int) -> "array[int]":
+        def _build_fd_set(self, event: int) -> array[int]:
             handles = [each for each, mask in self._masks.items() if mask & event]
             return array("Q" if sys.maxsize > 1 << 32 else "L", [len(handles), *handles])
 

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from functools import partial
 from math import inf
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -24,9 +24,8 @@ Event = threading.Event
 Lock = threading.Lock
 current_id = threading.get_ident
 
-T = TypeVar("T")
 
-#: How long a pool waits after a failed start. In Python 3.11, each failure leaks 360 bytes.
+#: How long a pool waits after a failed start.
 _START_RETRY_DELAY_S: Final = 1.0
 
 #: Receives the result or the failure of a job, and returns whether the pool is still needed.
@@ -62,7 +61,9 @@ def start(function: Callable[[], object], name: str, *, is_daemon: bool = True) 
     return thread
 
 
-async def run_in_thread(function: Callable[..., T], *arguments: Any, may_hang: bool = False) -> T:
+async def run_in_thread[T](
+    function: Callable[..., T], *arguments: Any, may_hang: bool = False
+) -> T:
     """Call a function in a thread, and return its result.
 
     With `may_hang`, a cancellation abandons the thread, and NoThreadError may be raised.

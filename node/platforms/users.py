@@ -27,7 +27,7 @@ if sys.platform == "win32":
         """Return a placeholder, because connections aren't checked on Windows."""
         return ""
 
-    def _user_of(process: "psutil.Process") -> User:
+    def _user_of(process: psutil.Process) -> User:
         return process.username()
 
 else:
@@ -36,7 +36,7 @@ else:
         """Return the effective user of this process."""
         return os.geteuid()
 
-    def _user_of(process: "psutil.Process") -> User:
+    def _user_of(process: psutil.Process) -> User:
         return process.uids().effective
 
 
@@ -103,6 +103,6 @@ def _possible_peer_pids(endpoints: tuple[tuple[str, int], ...]) -> Iterator[int]
             for each in psutil.net_connections("tcp")
             if each.pid and _has_endpoints(each, endpoints)
         ]
-    except (psutil.Error, OSError, RuntimeError):
+    except psutil.Error, OSError, RuntimeError:
         # On macOS, only root can list all connections. Others can inspect their own processes.
         yield from reversed(psutil.pids())

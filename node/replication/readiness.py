@@ -1,7 +1,7 @@
 """Readiness and handover rules that make rolling restarts safe."""
 
 from collections.abc import Iterable
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from ...slots.shape import AWAITS_RESTORE_WARNING
 from .replica import LinkState
@@ -85,10 +85,7 @@ class Replica(Protocol):
     def receiver_acked_offset(self) -> int: ...
 
 
-R = TypeVar("R", bound=Replica)
-
-
-def eligible_successors(replicas: Iterable[R], requested_offset: int) -> list[R]:
+def eligible_successors[R: Replica](replicas: Iterable[R], requested_offset: int) -> list[R]:
     """Return the replicas that can take over: those that have acknowledged `requested_offset`.
 
     `requested_offset` is the end of the latest acknowledgment request. Being caught up isn't

@@ -70,7 +70,7 @@ class Functions:
         self,
         context: NodeContext,
         lua_states: LuaStateFactory,
-        interpreter: "Interpreter | None" = None,
+        interpreter: Interpreter | None = None,
     ) -> None:
         self._context = context
         self._lua_states = lua_states
@@ -83,7 +83,7 @@ class Functions:
         return len(self._function_by_name)
 
     @property
-    def interpreter(self) -> "Interpreter":
+    def interpreter(self) -> Interpreter:
         """The Lua state for functions."""
         if self._interpreter is None:
             self._interpreter = self._lua_states.make(for_functions=True)
@@ -204,17 +204,17 @@ class Functions:
 
     # --- staging sets -----------------------------------------------------------------------------
 
-    def new_staging_set(self) -> "Functions":
+    def new_staging_set(self) -> Functions:
         """Return an empty staging set, which can later replace this one."""
         return Functions(self._context, self._lua_states, self.interpreter)
 
-    def replace_with(self, other: "Functions") -> None:
+    def replace_with(self, other: Functions) -> None:
         """Replace all libraries with those of another set."""
         self._interpreter = other._interpreter
         self.libraries = dict(other.libraries)
         self._function_by_name = dict(other._function_by_name)
 
-    def merge_libraries(self, other: "Functions", *, replace: bool) -> None:
+    def merge_libraries(self, other: Functions, *, replace: bool) -> None:
         """Add the libraries of another set. If this raises CommandError, nothing changes."""
         known = self.libraries.keys() & other.libraries.keys()
         if known and not replace:
@@ -232,7 +232,7 @@ class Functions:
             self.library_sources(), compress=self._context.config.rdbcompression
         )
 
-    def load_untrusted_dump(self, payload: bytes, *, has_time_limit: bool = True) -> "Functions":
+    def load_untrusted_dump(self, payload: bytes, *, has_time_limit: bool = True) -> Functions:
         """Load a FUNCTION DUMP payload into a staging set, or raise CommandError."""
         try:
             codes = decode_functions_untrusted(payload)

@@ -34,7 +34,7 @@ class LuaStateFactory:
         self.request_loop = loop
         self._script_call_dependencies = (context, gate, accounts, switches, memory, running)
 
-    def make(self, *, for_functions: bool) -> "Interpreter":
+    def make(self, *, for_functions: bool) -> Interpreter:
         """Create a Lua state."""
         # Import lazily, since loading Lua would slow down startup for nodes that don't use scripts.
         from .calls import ScriptCommandRunner
@@ -50,7 +50,7 @@ class LuaStateFactory:
         )
 
     @cached_property
-    def python_function_calls(self) -> "ScriptCommandRunner":
+    def python_function_calls(self) -> ScriptCommandRunner:
         """The command runner for functions that are written in Python."""
         from .calls import ScriptCommandRunner
 

@@ -31,7 +31,7 @@ _CACHED_EVAL_SOURCES_MAX_BYTES: Final = 8 * 1024 * 1024
 class Script(CachedScript):
     """A compiled script."""
 
-    def __init__(self, text: bytes, lua: "Interpreter") -> None:
+    def __init__(self, text: bytes, lua: Interpreter) -> None:
         self.declared_flags, body = parse_script_shebang(text)
         self.text = text
         self.interpreter = lua
@@ -66,7 +66,7 @@ class ScriptCache:
         return len(self._by_sha)
 
     @property
-    def interpreter(self) -> "Interpreter":
+    def interpreter(self) -> Interpreter:
         """The Lua state for scripts."""
         if self._interpreter is None:
             self._interpreter = self._lua_states.make(for_functions=False)

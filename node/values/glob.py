@@ -17,8 +17,6 @@ pattern. It supports `*`, `?`, `[...]`, `[^...]`, `a-z` and backslash escapes.
   itself, `[]` matches nothing and `[^]` matches any byte.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache

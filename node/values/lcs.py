@@ -11,8 +11,6 @@ only way to preserve the length. The zero bits contain exactly this information,
 one bit instead of Redis' four bytes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 

@@ -30,8 +30,6 @@ Doubles are formatted in three ways:
   more digit for about one double in a thousand.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Final

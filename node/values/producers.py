@@ -123,7 +123,7 @@ class IdempotentProducers:
         """The number of stored names."""
         return sum(map(len, self.entry_ids_by_producer.values()))
 
-    def copy(self) -> "IdempotentProducers":
+    def copy(self) -> IdempotentProducers:
         """Return an independent copy."""
         other = IdempotentProducers(self.retention_s, self.ids_per_producer_max)
         other.entry_ids_by_producer = {

@@ -132,7 +132,7 @@ class MatrixNode:
     def _user(self) -> str:
         return "admin" if self._settings["login"] == "acl" else "default"
 
-    def configure(self, nodes: Sequence["MatrixNode"]) -> None:
+    def configure(self, nodes: Sequence[MatrixNode]) -> None:
         """Write the configuration file for a cluster of these nodes."""
         seeds = " ".join(f"127.0.0.1:{node.seed_port}" for node in nodes)
         join = f"cluster-join {seeds}" if self._settings["kind"] == "join" else ""

@@ -62,7 +62,7 @@ def test_fix_and_rebalance_work_while_primary_of_half_moved_slot_stays_dead(
         )
 
 
-def run_tool(*args: object) -> "subprocess.Popen[bytes]":
+def run_tool(*args: object) -> subprocess.Popen[bytes]:
     command = [REDIS_CLI, "--cluster", *map(str, args), "--cluster-yes"]
     return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
 

@@ -58,7 +58,7 @@ class Deployment(Protocol):
     def uninstall(self) -> None:
         """Remove the cluster, including its volumes."""
 
-    def second_deployment(self) -> "Deployment":
+    def second_deployment(self) -> Deployment:
         """Return a second cluster in the same environment, not installed yet."""
 
     def pods(self) -> Mapping[int, Pod]: ...

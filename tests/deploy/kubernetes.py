@@ -208,7 +208,7 @@ class Release:
     def _helm(self, verb: str, *args: str) -> Result:
         return self._namespace.run("helm", verb, self._release, *args)
 
-    def second_deployment(self, chart: Path = CHART, alias: str = "") -> "Release":
+    def second_deployment(self, chart: Path = CHART, alias: str = "") -> Release:
         return Release(self._namespace, "other", chart, alias)
 
     # ---- credentials ----
@@ -274,7 +274,7 @@ class Release:
 
         threading.Thread(target=follow, daemon=True).start()
 
-    def _start(self, args: list[str], output: Any) -> "subprocess.Popen[bytes]":
+    def _start(self, args: list[str], output: Any) -> subprocess.Popen[bytes]:
         command = self._namespace.command("kubectl", *args)
         process = subprocess.Popen(command, stdout=output, stderr=subprocess.DEVNULL)
         self._exits.callback(process.wait)

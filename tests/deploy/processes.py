@@ -69,7 +69,7 @@ class ProcessDeployment:
             shutil.rmtree(directory)
         self._exits.close()
 
-    def second_deployment(self) -> "ProcessDeployment":
+    def second_deployment(self) -> ProcessDeployment:
         return ProcessDeployment(self._directory, "other")
 
     def pods(self) -> Mapping[int, Pod]:

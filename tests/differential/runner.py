@@ -88,7 +88,7 @@ class _KeyspaceEventRecorder:
         self._changes = _count_changes(self._client)
         self._client.call("PSUBSCRIBE", "*")
 
-    def __enter__(self) -> "_KeyspaceEventRecorder":
+    def __enter__(self) -> _KeyspaceEventRecorder:
         return self
 
     def __exit__(self, *failure: object) -> None:

@@ -5,12 +5,9 @@ single item can be removed, or when time is up.
 """
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
-
-Item = TypeVar("Item")
 
 
-def shrink(
+def shrink[Item](
     history: Sequence[Item],
     fails: Callable[[Sequence[Item]], bool],
     time_is_up: Callable[[], bool],

@@ -129,7 +129,7 @@ def _packed_value(rng: Random, depth: int) -> bytes:
             return _packed_header(rng, size, 0x90, 0xDC, "HI") + b"".join(items)
         keys = [_packed_string(rng) if chance < 0.55 else _packed_value(rng, 0) for _ in items]
         return _packed_header(rng, size, 0x80, 0xDE, "HI") + b"".join(
-            map(bytes.__add__, keys, items)
+            map(bytes.__add__, keys, items, strict=False)
         )
     kind = rng.randrange(10)
     filler = rng.choice((b"\0", b"\xff", b"\x80", b"\x7f", rng.randbytes(8))) * 8

@@ -52,7 +52,7 @@ def lowered_limits() -> Iterator[None]:
 
 
 def _clear_bounded_caches() -> None:
-    sys._clear_type_cache()
+    sys._clear_internal_caches()
     re.purge()
     for name, module in list(sys.modules.items()):
         if name.startswith("clustrio.node."):

@@ -6,7 +6,7 @@ an uncaught exception, so the tests look for those.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 #: Maps each CVE number to a description of the vulnerability in the affected software. A fix
 #: without a CVE number is named after its pull request or its release.
@@ -80,15 +80,14 @@ KNOWN_CVES: Final[dict[str, str]] = {
     "valkey#3921": "RESTORE accepts a score that is NaN",
 }
 
-_Check = TypeVar("_Check", bound=Callable[..., None])
 #: Maps each CVE number to the names of the tests that cover it.
 TESTS_BY_CVE: Final[dict[str, list[str]]] = {}
 
 
-def covers_cves(*numbers: str) -> Callable[[_Check], _Check]:
+def covers_cves[Check: Callable[..., None]](*numbers: str) -> Callable[[Check], Check]:
     """Return a decorator that records which CVEs a test covers."""
 
-    def note(check: _Check) -> _Check:
+    def note(check: Check) -> Check:
         for number in numbers:
             assert number in KNOWN_CVES, number
             TESTS_BY_CVE.setdefault(number, []).append(check.__name__)

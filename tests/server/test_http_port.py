@@ -272,7 +272,7 @@ def _connect(pair: NodePair) -> socket.socket:
 def _health_status_or_zero(client: HTTPConnection) -> int:
     try:
         return _http_request(client, "GET", "/health")[0]
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         client.close()
         return 0
 

@@ -101,7 +101,7 @@ def test_plan_create_rejects_invalid_nodes_or_replica_count(
 def test_plan_create_spreads_by_zone_and_machine_rather_than_address() -> None:
     """Each pod has its own address, so addresses don't reveal which pods share a machine."""
     addresses = _parse_addresses("a1 b1 c1 d1 e1 f1")
-    locations = dict(zip(addresses, map(Location, "xxyyzz", "mnoopp"), strict=True))
+    locations = dict(zip(addresses, map(Location, "xxyyzz", "mnoopp", strict=True), strict=True))
     plan = plan_create(addresses, 1, locations.__getitem__)
     assert (_format_plan(plan), plan.placement_penalty) == ("a1 c1 e1 | d1>a1 f1>c1 b1>e1", 0)
 

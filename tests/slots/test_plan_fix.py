@@ -252,7 +252,7 @@ class _Model:
     nodes: dict[str, _Node]
 
     @classmethod
-    def of(cls, views: Iterable[NodeView]) -> "_Model":
+    def of(cls, views: Iterable[NodeView]) -> _Model:
         views = list(views)
         nodes = {view.node_id: _Node(view.node_id) for view in views}
         claimants = [view.node_id for view in views if SLOT in view.claimed_slots]

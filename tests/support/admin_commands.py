@@ -45,7 +45,7 @@ class Result:
         found: dict[str, Any] = json.loads(self.out)
         return found
 
-    def assert_exit_code(self, code: int = 0) -> "Result":
+    def assert_exit_code(self, code: int = 0) -> Result:
         """Assert that the command exited with this code, and return the result."""
         assert self.code == code, f"exit code {self.code}\n{self.out}\n{self.err}"
         return self
@@ -58,7 +58,7 @@ def environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
     return {**kept, "XDG_STATE_HOME": "/nonexistent", **(extra or {})}
 
 
-def start_admin(*args: object) -> "subprocess.Popen[str]":
+def start_admin(*args: object) -> subprocess.Popen[str]:
     """Start the installed `clustrio cluster` command as a process that the test can interrupt."""
     return subprocess.Popen(
         [*CLUSTRIO_COMMAND, "cluster", *map(str, args)],

@@ -52,7 +52,7 @@ class CpuTimes:
             file.write(f"{max(0, _cpu_time_s() - before_s):.3f}\t{item.nodeid}\n")
         return result
 
-    def pytest_terminal_summary(self, terminalreporter: "pytest.TerminalReporter") -> None:
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         rows = [line.split("\t", 1) for line in self._path.read_text(encoding="utf-8").splitlines()]
         for title, separator in (("tests", "["), ("files", "::")):
             totals_ms: Counter[str] = Counter()

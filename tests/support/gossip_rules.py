@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from copy import deepcopy
 from functools import reduce
 from random import Random
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, cast
 
 import pytest
 from attrs import evolve
@@ -28,7 +28,6 @@ from clustrio.slots.history import BranchTip
 from .gossip_world import header, id_of
 
 Changes: TypeAlias = Mapping[str, Any]
-T = TypeVar("T")
 
 NOW: Final = 10_000_000
 #: The node timeout, which is also the rejoin delay.
@@ -162,6 +161,6 @@ class Turn(GossipTurn):
         messages = [each.message for each in self.packets_to_send]
         return [each.payload.decode() for each in messages if isinstance(each, ShardMessage)]
 
-    def emitted(self, kind: type[T]) -> list[T]:
+    def emitted[T](self, kind: type[T]) -> list[T]:
         """Return the events and local actions of one kind."""
         return [each for each in (*self.events, *self.node_state_changes) if isinstance(each, kind)]

@@ -20,7 +20,7 @@ _NO_RESPONSE_ERROR = Error("it does not answer (from node 3)")
 class InMemoryShard(MemoryNode):
     """An in-memory primary that sends its shard requests directly to the other test nodes."""
 
-    def __init__(self, others: "list[InMemoryShard]", cluster_enabled: str = "yes") -> None:
+    def __init__(self, others: list[InMemoryShard], cluster_enabled: str = "yes") -> None:
         super().__init__(cluster_enabled=cluster_enabled)
         self._others = others
         self.is_down = False

@@ -66,7 +66,7 @@ class ClusteredNode(MemoryNode):
     def id(self) -> str:
         return self.cluster.routing_state.my_id
 
-    def add_peer(self, other: "ClusteredNode", slots: range) -> None:
+    def add_peer(self, other: ClusteredNode, slots: range) -> None:
         """Add `other` to this node's view as a primary that owns `slots` and endorses every
         epoch.
         """
@@ -86,7 +86,7 @@ class ClusteredNode(MemoryNode):
         state.assign_slots(sum(1 << slot for slot in slots), node)
         self.cluster.routing_state.table.assign_all(slots, node.node_id)
 
-    def link_to(self, other: "ClusteredNode", outbound_id: int, inbound_id: int) -> None:
+    def link_to(self, other: ClusteredNode, outbound_id: int, inbound_id: int) -> None:
         """Add both bus links to a peer."""
         state = self.cluster.core.state
         peer = state.nodes[other.id]

@@ -63,7 +63,7 @@ def running_reference_redis(
         shutil.rmtree(directory)
 
 
-def _connect(connection: socket.socket, path: Path, process: "subprocess.Popen[bytes]") -> None:
+def _connect(connection: socket.socket, path: Path, process: subprocess.Popen[bytes]) -> None:
     def is_connected() -> bool:
         assert process.poll() is None, "redis-server gave up"
         return connection.connect_ex(str(path)) == 0

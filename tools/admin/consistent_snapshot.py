@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from ...slots.hashing import SLOT_COUNT
 from ..common.interrupts import INTERRUPT_CHECK_S
@@ -25,8 +25,6 @@ from .moving import read_handover_slots, read_migration_jobs
 from .screen import CommandOutput
 from .topology import Cluster, Member, require_reachable
 from .waiting import wait_while_pending
-
-T = TypeVar("T")
 
 _ATTEMPTS_MAX: Final = 5
 #: Delay between attempts, which lets clients catch up before the next pause.
@@ -158,7 +156,7 @@ class SnapshotTransfer:
         return self.connection.receive_raw_bytes()
 
 
-def run_concurrently(
+def run_concurrently[T](
     transfers: Sequence[SnapshotTransfer], work: Callable[[SnapshotTransfer], T]
 ) -> list[T]:
     """Run `work` for all transfers concurrently. A failure or Ctrl-C cancels the rest."""

@@ -67,7 +67,7 @@ def add_connection_options(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def add_tls_options(parser: "argparse.ArgumentParser | argparse._ArgumentGroup") -> None:
+def add_tls_options(parser: argparse.ArgumentParser | argparse._ArgumentGroup) -> None:
     """Add the TLS options, which `parse_connection_options` reads."""
     add = parser.add_argument
     add("--tls", action="store_true", help="use TLS, and verify the server's hostname")
@@ -188,7 +188,7 @@ def add_scan_options(parser: argparse.ArgumentParser, top: int, top_help: str) -
     )
 
 
-def add_migrate_options(parser: "argparse.ArgumentParser | argparse._ArgumentGroup") -> None:
+def add_migrate_options(parser: argparse.ArgumentParser | argparse._ArgumentGroup) -> None:
     """Add options for MIGRATE."""
     parser.add_argument(
         "--pipeline",

@@ -28,7 +28,7 @@ class BackupSummary:
     cluster_id: str | None
     node_ids: frozenset[str]
 
-    def can_replace_older(self, older: "BackupSummary") -> bool:
+    def can_replace_older(self, older: BackupSummary) -> bool:
         """Return whether this backup is of the same cluster and has at least half as many keys."""
         if 2 * self.key_count < older.key_count:
             return False
@@ -55,7 +55,7 @@ def read_backup_summary(storage: BackupLocation, directory: str) -> BackupSummar
         return None
     try:
         return summarize_manifest(json.loads(b"".join(storage.read(directory, MANIFEST_FILE_NAME))))
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return None
 
 

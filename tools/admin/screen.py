@@ -48,7 +48,7 @@ class CommandResult:
     json_fields: Mapping[str, Json]
 
     @classmethod
-    def ok(cls, json_fields: Mapping[str, Json] | None = None) -> "CommandResult":
+    def ok(cls, json_fields: Mapping[str, Json] | None = None) -> CommandResult:
         """Return the result of a subcommand that has succeeded."""
         return cls(is_ok=True, json_fields=json_fields or {})
 
@@ -117,7 +117,7 @@ class CommandOutput:
         shown = colorize(f"  waiting: {text}"[:width], "dim", sys.stderr) if text else ""
         print(f"\r\033[K{shown}", end="", file=sys.stderr, flush=True)
 
-    def console(self) -> "Console":
+    def console(self) -> Console:
         from rich.console import Console
 
         width = None if sys.stdout.isatty() else _PIPED_OUTPUT_WIDTH

@@ -212,7 +212,7 @@ def _requested_element_count(name: str, args: Sequence[bytes]) -> float | None:
             return int(args[-1]) + int(args[-2]) if int(args[-1]) >= 0 else None
         if name.endswith(("randmember", "randfield", "pop", "popmin", "popmax")):
             return abs(int(args[2])) if args[2:] else 1
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         # Let the server report the syntax error.
         return None
     return None

@@ -85,7 +85,7 @@ def split_key_segments(key: bytes) -> tuple[str, ...]:
         head = head[: max(map(head.rfind, ":/|")) + 1] + "*"
     head = _REPEATED_WILDCARDS.sub("*", _ID_PATTERN.sub("*", head)).replace("\0", "\\x2a")
     first, *rest = _SEGMENT_SEPARATOR_PATTERN.split(head, _SEGMENTS_MAX)
-    return (first, *map(str.__add__, rest[::2], rest[1::2]))
+    return (first, *map(str.__add__, rest[::2], rest[1::2], strict=False))
 
 
 def detect_patterns(keys: Sequence[tuple[str, ...]]) -> list[str]:

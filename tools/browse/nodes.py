@@ -11,7 +11,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 
 import hiredis
 
@@ -50,8 +50,6 @@ _RETRY_AFTER_FAILURE_S: Final = 2.0
 _TOPOLOGY_TTL_S: Final = 2.0
 _REDIRECTS_MAX: Final = 4
 
-_Result = TypeVar("_Result")
-
 
 class ReplyTooLargeError(AdminError):
     """A reply was aborted because it was too large. `head` contains its first bytes."""
@@ -87,7 +85,7 @@ class _SizeLimitedConnection(RespConnection):
 class Node(Connection):
     """A connection to a node, along with the node's last known position in the cluster."""
 
-    def __init__(self, address: Address, nodes: "NodePool", number: int) -> None:
+    def __init__(self, address: Address, nodes: NodePool, number: int) -> None:
         super().__init__(address, nodes.connection_options, nodes.database)
         self._pool = nodes
         #: A stable number for this node, starting at 1.
@@ -346,9 +344,9 @@ def _run_step(exchange: ClusterRequest, node: Node, commands: Sequence[Command])
     exchange.on_replies(replies, is_last=is_made_up)
 
 
-def run_on_each_node(
-    nodes: Sequence[Node], work: Callable[[Node], _Result], notes: list[str]
-) -> Iterator[tuple[Node, _Result]]:
+def run_on_each_node[Result](
+    nodes: Sequence[Node], work: Callable[[Node], Result], notes: list[str]
+) -> Iterator[tuple[Node, Result]]:
     """Run `work` on the nodes concurrently. Failed nodes are skipped and added to `notes`."""
     with ThreadPoolExecutor(16) as pool:
         futures = [pool.submit(work, node) for node in nodes]

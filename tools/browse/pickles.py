@@ -99,7 +99,7 @@ def pickle_outline(data: bytes, chars_max: int) -> Json:
             raise ValueError(f"it has more than {count:,} opcodes")
         try:
             machine.apply_opcode(opcode.name, argument)
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             raise ValueError(f"{opcode.name} at byte {position} is invalid") from None
     return _Renderer(chars_max).render(machine.result, ())
 

@@ -425,7 +425,7 @@ def _decode_hyperloglog(data: bytes) -> dict[str, Json]:
 def _decode_json(data: bytes) -> dict[str, Json]:
     try:
         return {"decoded": _to_json_compatible(json.loads(data)), "format": "JSON"}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         # The value only looked like JSON, so it is shown as text.
         return {}
 

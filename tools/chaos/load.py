@@ -316,7 +316,7 @@ async def _read_with_retries(
         try:
             replies, _ = await client.execute(first_key, commands)
             return (value_from_replies(kind, replies),)
-        except (NotExecutedError, UnknownOutcomeError):
+        except NotExecutedError, UnknownOutcomeError:
             await trio.sleep(0.1)
     return None
 

@@ -7,13 +7,11 @@ valid choices. Unknown settings are errors.
 import json
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import Factory, evolve, frozen
 
 from ..local.fault_kinds import PLANS, FaultSetting, faults_of
-
-T = TypeVar("T")
 
 WORKLOAD_DESCRIPTIONS: Final[Mapping[str, str]] = {
     "register": "SET and GET of single values",
@@ -173,14 +171,14 @@ class _PlanTable:
         self.error_location = where
         self._known_entry_names: list[str] = []
 
-    def pop_optional(self, name: str, convert: Callable[[object, str], T], otherwise: T) -> T:
+    def pop_optional[T](self, name: str, convert: Callable[[object, str], T], otherwise: T) -> T:
         """Get an entry, or the default."""
         self._known_entry_names.append(name)
         if name not in self._entries:
             return otherwise
         return convert(self._entries.pop(name), f"{self.error_location}.{name}")
 
-    def pop_required(self, name: str, convert: Callable[[object, str], T], hint: str = "") -> T:
+    def pop_required[T](self, name: str, convert: Callable[[object, str], T], hint: str = "") -> T:
         """Get a required entry. `hint` is added to the error if the entry is missing."""
         if name not in self._entries:
             raise BadPlanError(
@@ -240,7 +238,9 @@ def _choice_parser(choices: Sequence[str]) -> Callable[[object, str], str]:
     return convert
 
 
-def _as_optional_parser(convert: Callable[[object, str], T]) -> Callable[[object, str], T | None]:
+def _as_optional_parser[T](
+    convert: Callable[[object, str], T],
+) -> Callable[[object, str], T | None]:
     """Widen a converter's result type for an optional entry."""
     return convert
 

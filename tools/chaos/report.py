@@ -128,7 +128,7 @@ def _remedy_for_loss(history: History, effect: FaultEffect) -> str:
 
 def _align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  " + "  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    return ["  " + "  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
 
 
 def headline(verdict: Verdict) -> str:

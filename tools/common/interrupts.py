@@ -7,14 +7,12 @@ main thread therefore never waits for longer than `INTERRUPT_CHECK_S` at a time.
 import threading
 from collections.abc import Iterable, Iterator
 from queue import Empty, Queue
-from typing import Final, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 INTERRUPT_CHECK_S: Final = 0.2
 
 
-def iterate_interruptibly(items: Iterable[T]) -> Iterator[T]:
+def iterate_interruptibly[T](items: Iterable[T]) -> Iterator[T]:
     """Yield items that may take indefinitely to arrive, by fetching them in another thread.
 
     If the caller stops early, the thread remains until the process exits.

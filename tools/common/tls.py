@@ -39,7 +39,7 @@ class TlsSettings:
             context.verify_mode = ssl.CERT_NONE
         return context
 
-    def with_seed_hostname(self, host: str) -> "TlsSettings":
+    def with_seed_hostname(self, host: str) -> TlsSettings:
         """Return the settings for all nodes of the cluster that the user addressed as `host`.
 
         Nodes usually announce IP addresses, which certificates rarely contain. Such nodes must

@@ -166,7 +166,7 @@ class WebServer:
         self._connection_count += 1
         try:
             await self._handle_connection(stream)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError:
             # The client has disconnected or timed out.
             return
         finally:
@@ -258,7 +258,7 @@ def json_body(request: Request) -> Mapping[str, object]:
         )
     try:
         body = json.loads(request.body or b"{}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise HttpError(
             400, "the request body is not valid JSON", "send an object, such as {}"
         ) from None

@@ -7,7 +7,7 @@
 # compose.yaml uses `clustrio-node` to start a node of a self-managing cluster.
 
 # The build stage needs a C compiler for the compiled core. The final image doesn't include one.
-FROM python:3.13 AS build
+FROM python:3.14 AS build
 # Install the locked dependencies, and only as wheels, because building a source distribution would
 # download unlocked build tools. Our own build tools stay out of the final image.
 COPY tools/dev/locks /locks
@@ -27,7 +27,7 @@ RUN find /opt/clustrio/lib/*/site-packages/numpy -name tests -prune -exec rm -r 
 # Use hash-based invalidation, because copying files may change their timestamps.
 RUN python -m compileall -q --invalidation-mode unchecked-hash /opt/clustrio/lib
 
-FROM python:3.13-slim
+FROM python:3.14-slim
 COPY --from=build /opt/clustrio /opt/clustrio
 COPY tools/deploy/clustrio-node /opt/clustrio/bin/
 ENV PATH=/opt/clustrio/bin:$PATH

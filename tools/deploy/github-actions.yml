@@ -10,7 +10,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       # Until Clustrio is on PyPI, install it from its repository URL.
       - run: pip install "clustrio[test] @ git+$CLUSTRIO_REPOSITORY"
         env:

@@ -85,7 +85,7 @@ class Browser:
     def __exit__(self, *exc_info: object) -> None:
         self._resources.close()
 
-    def _record_console_message(self, message: "ConsoleMessage") -> None:
+    def _record_console_message(self, message: ConsoleMessage) -> None:
         if message.type in ("error", "warning"):
             self.page_errors.append(f"{message.text} {message.location['url']}")
 

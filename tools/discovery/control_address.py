@@ -105,7 +105,7 @@ def _maybe_live_address(name: str) -> ControlAddress | None:
         connecting.connect(parts.hostname or "", parts.port or 0, 2.0).close()
     except FileNotFoundError:
         return None
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         path.unlink(missing_ok=True)
         return None
     return address

@@ -31,7 +31,7 @@ class RemoteCluster:
         self.last_sequence_number = 0
 
     @classmethod
-    def find(cls, name: str | None = None) -> "RemoteCluster":
+    def find(cls, name: str | None = None) -> RemoteCluster:
         """Return the named cluster or the only running one, or raise LocalServerError."""
         return cls(find_control_address(name))
 

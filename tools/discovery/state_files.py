@@ -181,7 +181,7 @@ def running_clusters() -> list[RunningCluster]:
     """Return all running clusters, except those that are still starting."""
     try:
         paths = sorted(state_directory().glob("*.json"))
-    except (StateFileError, OSError):
+    except StateFileError, OSError:
         return []  # No cluster can have been started without a usable state directory.
     return [read_state(path) for path in paths if is_owner_running(path) and path.stat().st_size]
 

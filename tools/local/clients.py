@@ -48,7 +48,7 @@ class TrioClient:
         self._topology = Topology([(host, port) for port in ports])
         self._links: dict[int, Link] = {}
 
-    async def __aenter__(self) -> "TrioClient":
+    async def __aenter__(self) -> TrioClient:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:

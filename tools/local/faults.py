@@ -1,12 +1,9 @@
 """`Fault`: the value that `Server` and `LocalCluster` return for a fault that can be undone."""
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-NodeT_co = TypeVar("NodeT_co", covariant=True)
 
 
-class Fault(Generic[NodeT_co]):
+class Fault[NodeT_co]:
     """An injected fault, which is already in effect.
 
     To undo it, use it in a `with` statement, or call `undo()`:

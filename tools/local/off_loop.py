@@ -2,14 +2,11 @@
 
 from collections.abc import Callable
 from importlib import import_module
-from typing import TypeVar
 
 import sniffio
 
-T = TypeVar("T")
 
-
-async def run_in_worker_thread(call: Callable[[], T]) -> T:
+async def run_in_worker_thread[T](call: Callable[[], T]) -> T:
     """Run a function in a thread without blocking the caller's event loop."""
     # Only the library that the caller uses is imported.
     library = import_module(sniffio.current_async_library())

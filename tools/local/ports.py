@@ -9,7 +9,7 @@ import contextlib
 import errno
 import random
 import socket
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakSet
 
 from attrs import frozen
@@ -24,7 +24,6 @@ _FIRST_PORT: Final = 11000
 _PORT_COUNT: Final = 10000
 BUS_PORT_OFFSET: Final = 10000
 _MAX_PORT: Final = 65_535
-S = TypeVar("S")
 
 
 @frozen
@@ -138,7 +137,7 @@ def listen(port: int) -> socket.socket:
     return socket.create_server((HOST, port), backlog=socket.SOMAXCONN)
 
 
-def close_in_forked_children(sock: S) -> S:
+def close_in_forked_children[S](sock: S) -> S:
     """Return the socket. A child's copy would otherwise keep a dead node's port or link open."""
     _PARENT_ONLY_SOCKETS.add(sock)
     return sock

@@ -132,7 +132,7 @@ def count_changes(ports: Sequence[int], password: str | None, own: object) -> Ch
                 stats = parse_info_fields(info)
                 other_count += sum(int(stats.get(name, 0)) for name in _LOST_DATA_FIELDS)
                 is_empty &= ":keys=" not in info
-    except (OSError, CallError):
+    except OSError, CallError:
         own = object()  # Makes the result unequal to any other.
         is_empty = False
     return Changes(data_count, other_count, own, is_empty, ports, password)
@@ -157,7 +157,7 @@ def reset_with_commands(
             if not all(_delete_data(call, has_scripts=has_scripts) for call in calls):
                 return False
             _call_all(connections, *STATISTICS_RESET_REQUESTS, _MARKER_COMMAND.replace("|", " "))
-    except (OSError, CallError):
+    except OSError, CallError:
         return False
     return True
 

@@ -96,7 +96,7 @@ class ScriptedReply:
         """Return whether a file was created, rather than existing or having lost its directory."""
         try:
             Path(self.directory, name).touch(exist_ok=False)
-        except (FileExistsError, FileNotFoundError):
+        except FileExistsError, FileNotFoundError:
             return False
         return True
 

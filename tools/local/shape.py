@@ -156,7 +156,7 @@ def initial_nodes_conf(plans: Sequence[NodePlan], own_index: int) -> bytes:
     return encode_nodes_conf(StoredCluster(stored, current_epoch=epoch, last_vote_epoch=0))
 
 
-def _nodes_conf_entry(plan: NodePlan, plans: Sequence[NodePlan], *, is_own: bool) -> "StoredNode":
+def _nodes_conf_entry(plan: NodePlan, plans: Sequence[NodePlan], *, is_own: bool) -> StoredNode:
     from ...gossip.model.nodes_conf import StoredNode
     from ...gossip.protocol.messages import NodeFlag
 

@@ -49,7 +49,7 @@ def parse_curve(info: Mapping[str, str]) -> MissRatioCurve | None:
             float(info["miss_ratio_lru"]),
             int(info["miss_ratio_reads"]),
         )
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     is_sane = all(0 < multiple < math.inf and 0 <= ratio <= 1 for multiple, ratio in points)
     return curve if is_sane and 1 in dict(points) and curve.read_count > 0 else None

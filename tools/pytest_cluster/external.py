@@ -1,5 +1,7 @@
 """Support for an externally managed cluster: flushed between tests, without fault injection."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -29,19 +31,19 @@ class ExternalCluster:
         finally:
             client.close()
 
-    def client(self, **options: object) -> "RedisCluster":
+    def client(self, **options: object) -> RedisCluster:
         from redis.cluster import RedisCluster
 
         make: Callable[..., RedisCluster] = RedisCluster
         return make(host=self.host, port=self.port, **options)
 
-    def async_client(self, **options: object) -> "AsyncioRedisCluster":
+    def async_client(self, **options: object) -> AsyncioRedisCluster:
         from redis.asyncio.cluster import RedisCluster
 
         make: Callable[..., RedisCluster] = RedisCluster
         return make(host=self.host, port=self.port, **options)
 
-    def trio_client(self, timeout_s: float = 30.0) -> "TrioClient":
+    def trio_client(self, timeout_s: float = 30.0) -> TrioClient:
         from ..local.clients import TrioClient
 
         return TrioClient([self.port], timeout_s, host=self.host)

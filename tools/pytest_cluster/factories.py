@@ -4,6 +4,8 @@ A cluster is started once per session, or once per worker with pytest-xdist. Bef
 `isolation.py` restores its initial state.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import closing
 from typing import TYPE_CHECKING, Protocol
@@ -37,11 +39,11 @@ class ClusterLike(Protocol):
 
     def reset(self) -> None: ...
 
-    def client(self, **options: object) -> "RedisCluster": ...
+    def client(self, **options: object) -> RedisCluster: ...
 
-    def async_client(self, **options: object) -> "AsyncioRedisCluster": ...
+    def async_client(self, **options: object) -> AsyncioRedisCluster: ...
 
-    def trio_client(self, timeout_s: float = 30.0) -> "TrioClient": ...
+    def trio_client(self, timeout_s: float = 30.0) -> TrioClient: ...
 
 
 def _cluster_of(request: pytest.FixtureRequest, process_fixture: str) -> ClusterLike:
@@ -62,7 +64,7 @@ def redis_cluster_proc(
     node_timeout_ms: int | None = None,
     options: dict[str, str] | None = None,
     seed: int | None = None,
-) -> Callable[..., Iterator["LocalCluster"]]:
+) -> Callable[..., Iterator[LocalCluster]]:
     """Create a session-scoped fixture that provides a running `LocalCluster`.
 
     The arguments are passed to `LocalCluster`, with `executable` as its `server`. Any that are
@@ -73,7 +75,7 @@ def redis_cluster_proc(
     )
 
     @pytest.fixture(scope="session")
-    def cluster_fixture(request: pytest.FixtureRequest) -> Iterator["LocalCluster"]:
+    def cluster_fixture(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
         """A running clustrio.LocalCluster, shared by the whole test session."""
         from .timeline import Timeline
 
@@ -113,7 +115,7 @@ def redis_cluster_noproc(
 
 def redis_cluster(
     process_fixture: str = "redis_cluster_proc", *, decode: bool | None = None
-) -> Callable[..., Iterator["RedisCluster"]]:
+) -> Callable[..., Iterator[RedisCluster]]:
     """Create a fixture that provides a redis-py client for a freshly reset cluster.
 
     process_fixture: the name of the fixture that provides the cluster.
@@ -122,7 +124,7 @@ def redis_cluster(
     """
 
     @pytest.fixture
-    def client_fixture(request: pytest.FixtureRequest) -> Iterator["RedisCluster"]:
+    def client_fixture(request: pytest.FixtureRequest) -> Iterator[RedisCluster]:
         """A redis-py client for an empty cluster with all nodes running."""
         cluster = _cluster_of(request, process_fixture)
         decode_responses = get_bool_setting(request.config, "decode") if decode is None else decode
@@ -161,7 +163,7 @@ def async_redis_cluster(
 
     async def client_fixture(
         request: pytest.FixtureRequest,
-    ) -> AsyncIterator["AsyncioRedisCluster"]:
+    ) -> AsyncIterator[AsyncioRedisCluster]:
         """An asyncio redis-py client for an empty cluster with all nodes running."""
         cluster = _cluster_of(request, process_fixture)
         decode_responses = get_bool_setting(request.config, "decode") if decode is None else decode
@@ -183,7 +185,7 @@ def trio_redis_cluster(
     mode.
     """
 
-    async def client_fixture(request: pytest.FixtureRequest) -> AsyncIterator["TrioClient"]:
+    async def client_fixture(request: pytest.FixtureRequest) -> AsyncIterator[TrioClient]:
         """A minimal trio client for an empty cluster with all nodes running."""
         cluster = _cluster_of(request, process_fixture)
         async with cluster.trio_client() as client:

@@ -9,6 +9,8 @@ These hooks run in every project that has Clustrio installed, so they only use p
 until one of our servers is running.
 """
 
+from __future__ import annotations
+
 import contextlib
 import warnings
 from collections.abc import Generator, Iterator
@@ -36,7 +38,7 @@ class Servers(Protocol):
 
     def find_crash(self) -> Exception | None: ...
 
-    def count_changes(self) -> "Changes": ...
+    def count_changes(self) -> Changes: ...
 
 
 class _SharedServers:
@@ -111,11 +113,11 @@ class _SharedServers:
         try:
             for each in self._saved:
                 each.restore()
-        except (OSError, CallError):
+        except OSError, CallError:
             return False
         return True
 
-    def _save_keys(self, changes: "Changes") -> None:
+    def _save_keys(self, changes: Changes) -> None:
         from ..common.wire import CallError
         from .fixture_data import FixtureData
 
@@ -125,7 +127,7 @@ class _SharedServers:
             self._saved = [
                 FixtureData(port, changes.password, self.connections) for port in changes.ports
             ]
-        except (OSError, CallError):
+        except OSError, CallError:
             self._has_leftovers = True
 
     def discard_unusable_data(self, active: set[_Definition]) -> None:
@@ -169,7 +171,7 @@ class Isolation:
         self._has_test_started = False
 
     @staticmethod
-    def of(request: pytest.FixtureRequest) -> "Isolation":
+    def of(request: pytest.FixtureRequest) -> Isolation:
         """Return the instance of a request's session."""
         return request.config.stash[ISOLATION_KEY]
 
@@ -229,7 +231,7 @@ class Isolation:
             own.report_crash()
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_teardown(self) -> Generator[None, None, None]:
+    def pytest_runtest_teardown(self) -> Generator[None]:
         __tracebackhide__ = True
         for shared in self._shared.values():
             shared.may_have_faults |= shared.servers in self._prepared
@@ -238,7 +240,7 @@ class Isolation:
             shared.report_crash()
 
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None, None, None]:
+    def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None]:
         """Restore the servers before any of the test's fixtures can use them."""
         __tracebackhide__ = True
         previous = self._prepared

@@ -42,7 +42,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(wrapper=True, trylast=True)
 def pytest_load_initial_conftests(
     early_config: pytest.Config, parser: pytest.Parser, args: list[str]
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Install the import hook and handle `--clustrio`, before any conftest.py is imported."""
     __tracebackhide__ = True
     finder = NoRewriteFinder()
@@ -115,7 +115,7 @@ def pytest_runtest_makereport(
     return report
 
 
-def _uses_cluster(item: pytest.Item, cluster: "LocalCluster") -> bool:
+def _uses_cluster(item: pytest.Item, cluster: LocalCluster) -> bool:
     """Return whether a test uses the cluster or one of its clients."""
     values = getattr(item, "funcargs", {}).values()
     return (

@@ -1,5 +1,7 @@
 """Factories for session-scoped Sentinel fixtures and per-test client fixtures."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
@@ -22,7 +24,7 @@ def redis_sentinel_proc(
     down_after_ms: int = 1_000,
     executable: Sequence[str] = (),
     options: dict[str, str] | None = None,
-) -> Callable[..., Iterator["LocalSentinel"]]:
+) -> Callable[..., Iterator[LocalSentinel]]:
     """Create a session-scoped fixture that provides a running `LocalSentinel`.
 
     `executable` is a command to run instead of Clustrio for the primary and the replicas, and
@@ -30,7 +32,7 @@ def redis_sentinel_proc(
     """
 
     @pytest.fixture(scope="session")
-    def servers_fixture(request: pytest.FixtureRequest) -> Iterator["LocalSentinel"]:
+    def servers_fixture(request: pytest.FixtureRequest) -> Iterator[LocalSentinel]:
         """A running clustrio.LocalSentinel, shared by the whole test session. (Beta.)"""
         from ..local.sentinel import LocalSentinel
         from ..local.server_process import CLUSTRIO_SERVER_COMMAND
@@ -51,11 +53,11 @@ def redis_sentinel_proc(
 
 def redis_sentinel(
     process_fixture: str = "redis_sentinel_proc", *, decode: bool | None = None
-) -> Callable[..., Iterator["Redis"]]:
+) -> Callable[..., Iterator[Redis]]:
     """Create a fixture that deletes all data and provides a redis-py client for the primary."""
 
     @pytest.fixture
-    def client_fixture(request: pytest.FixtureRequest) -> Iterator["Redis"]:
+    def client_fixture(request: pytest.FixtureRequest) -> Iterator[Redis]:
         """A redis-py client for an empty primary, which follows Sentinel failovers. (Beta.)"""
         servers: LocalSentinel = Isolation.of(request).prepare(request, process_fixture)
         decode_responses = get_bool_setting(request.config, "decode") if decode is None else decode

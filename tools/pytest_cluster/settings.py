@@ -4,6 +4,8 @@ Factory arguments override the command line, which overrides the ini file. The o
 `--redis-cluster-x` corresponds to the ini key `redis_cluster_x`.
 """
 
+from __future__ import annotations
+
 import shlex
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -92,7 +94,7 @@ def get_bool_setting(config: pytest.Config, name: str) -> bool:
     return _BOOLEAN_VALUES[text]
 
 
-def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> "LocalCluster":
+def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> LocalCluster:
     """Create a cluster from the settings and the arguments of a factory, without starting it."""
     from ..local.cluster import THREADS_MODE, LocalCluster
     from ..local.internal_options import InternalOptions

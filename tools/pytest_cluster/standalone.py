@@ -1,5 +1,7 @@
 """Fixtures for a standalone server that is started once and reset before each test."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -17,7 +19,7 @@ ANYIO_FIXTURE_NAME: Final = "_clustrio_client_for_anyio"
 
 
 @pytest.fixture(scope="session")
-def redis_server_proc() -> Iterator["Server"]:
+def redis_server_proc() -> Iterator[Server]:
     """A clustrio.Server shared by the whole session. Override this fixture to set options."""
     from ..local.server import Server
 
@@ -26,20 +28,20 @@ def redis_server_proc() -> Iterator["Server"]:
 
 
 @pytest.fixture
-def redis_server(redis_server_proc: "Server") -> "Server":
+def redis_server(redis_server_proc: Server) -> Server:
     """A freshly reset clustrio.Server, with `.url`, `.client()` and `.advance_clock(seconds)`."""
     return redis_server_proc
 
 
 @pytest.fixture
-def redis_client(redis_server: "Server") -> Iterator["Redis"]:
+def redis_client(redis_server: Server) -> Iterator[Redis]:
     """A redis-py client connected to `redis_server`."""
     with redis_server.client() as client:
         yield client
 
 
 @pytest.fixture
-def async_redis_client(request: pytest.FixtureRequest, redis_server: "Server") -> "AsyncioRedis":
+def async_redis_client(request: pytest.FixtureRequest, redis_server: Server) -> AsyncioRedis:
     """An asyncio redis-py client for `redis_server`. Requires pytest-asyncio or anyio."""
     # Both plugins are often installed, and the client must be closed in the test's own event loop.
     name = ASYNCIO_FIXTURE_NAME
@@ -51,10 +53,10 @@ def async_redis_client(request: pytest.FixtureRequest, redis_server: "Server") -
     return client
 
 
-def make_async_client_fixture() -> Callable[["Server"], AsyncIterator["AsyncioRedis"]]:
+def make_async_client_fixture() -> Callable[[Server], AsyncIterator[AsyncioRedis]]:
     """Return a new fixture function, because pytest-asyncio modifies those it decorates."""
 
-    async def client_fixture(redis_server: "Server") -> AsyncIterator["AsyncioRedis"]:
+    async def client_fixture(redis_server: Server) -> AsyncIterator[AsyncioRedis]:
         async with redis_server.async_client() as client:
             yield client
 

@@ -1,7 +1,7 @@
 """The interface between the sentinel commands and the core."""
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import define, field
 
@@ -19,8 +19,6 @@ from .core.voting import advance_current_epoch, is_plausible_epoch, vote
 
 #: The sentinel-specific commands, by name.
 COMMANDS: Final[dict[str, CommandSpec]] = {}
-
-ResultT = TypeVar("ResultT")
 
 
 @define
@@ -42,7 +40,7 @@ class Sentinel:
         """The core's state, which must only be modified within a turn."""
         return self.core.state
 
-    def apply_change(
+    def apply_change[ResultT](
         self, run: Callable[[SentinelTurn], ResultT], *, must_save: bool = True
     ) -> ResultT:
         """Run a function in a turn of the core, and execute the resulting outputs.

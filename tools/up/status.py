@@ -137,7 +137,7 @@ def _query_node(state: RunningCluster, port: int) -> _NodeReplies:
         with closing(LocalConnection(port, _QUERY_TIMEOUT_S, state.password)) as caller:
             commands = ("CLUSTER", "NODES"), ("CLUSTER", "INFO"), ("INFO",)
             nodes, *infos = (cast("bytes", caller.call(*each)).decode() for each in commands)
-    except (OSError, CallError):
+    except OSError, CallError:
         return _NodeReplies({}, {})
     return _NodeReplies(parse_nodes(nodes), parse_info_fields("".join(infos)))
 

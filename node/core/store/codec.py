@@ -27,7 +27,7 @@ _WRITES_PER_COMPRESSION_RETRY: Final = 16
 class DictionaryUsage:
     """A dictionary and the statistics of the values that use it."""
 
-    def __init__(self, codec: "Codec", content: bytes) -> None:
+    def __init__(self, codec: Codec, content: bytes) -> None:
         self.codec = codec
         self.dictionary = Dictionary(content)
         self.value_count = 0

@@ -5,7 +5,6 @@ is stored. The rest of the frame would add 10 or more bytes to each value, and `
 rebuild it from the two sizes (RFC 8878, section 3.1.1).
 """
 
-import sys
 from collections.abc import Sequence
 from functools import cache
 from importlib import import_module
@@ -33,14 +32,11 @@ class MissingLibraryError(Exception):
 @cache
 def load_zstd() -> Any:
     """Return the zstd module, or raise MissingLibraryError."""
-    is_built_in = sys.version_info >= (3, 14)
     try:
-        return import_module("compression.zstd" if is_built_in else "backports.zstd")
+        return import_module("compression.zstd")
     except ImportError:
         raise MissingLibraryError(
             "it needs the compression.zstd module, but this Python was built without it"
-            if is_built_in
-            else 'it needs the backports.zstd package: pip install "clustrio[compression]"'
         ) from None
 
 
@@ -57,7 +53,7 @@ def train(samples: Sequence[bytes]) -> bytes | None:
     zstd = load_zstd()
     try:
         return bytes(zstd.train_dict(samples, _DICTIONARY_SIZE_BYTES).dict_content)
-    except (zstd.ZstdError, ValueError):
+    except zstd.ZstdError, ValueError:
         return None
 
 

@@ -4,7 +4,7 @@ import zlib
 from collections.abc import Iterator
 from heapq import nsmallest
 from itertools import chain, islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ...errors import WRONG_TYPE
@@ -15,7 +15,6 @@ from .removed import RemovedKeys
 
 #: A stored value: bytes, bytearray, or one of the collection classes of `values/`.
 Value = Any
-T = TypeVar("T")
 
 #: Each key is accounted as an allocation with a header, rounded up to 16 bytes, plus a word in its
 #: slot's table.
@@ -149,11 +148,11 @@ class Store(CompressingStore):
         """Like `get_for_write`, for commands that modify strings."""
         return _require_string_type(self.get_for_write(key))
 
-    def get_typed(self, key: bytes, kind: type[T]) -> T | None:
+    def get_typed[T](self, key: bytes, kind: type[T]) -> T | None:
         """Like `get`, for commands that read a collection of one class."""
         return _check_type(self.get(key), kind)
 
-    def typed_for_write(self, key: bytes, kind: type[T]) -> T | None:
+    def typed_for_write[T](self, key: bytes, kind: type[T]) -> T | None:
         """Like `get_for_write`, for commands that modify a collection of one class."""
         return _check_type(self.get_for_write(key), kind)
 
@@ -453,11 +452,11 @@ class Store(CompressingStore):
             self._expiries[slot] = {}
         return RemovedKeys(taken)
 
-    def can_adopt_slot(self, slot: int, other: "Store") -> bool:
+    def can_adopt_slot(self, slot: int, other: Store) -> bool:
         """Return whether `adopt_slot` can move the keys as is, preserving their unsaved state."""
         return not self._values[slot]
 
-    def adopt_slot(self, slot: int, other: "Store") -> None:
+    def adopt_slot(self, slot: int, other: Store) -> None:
         """Move all keys of a slot from another store to this one, where the slot is empty."""
         for key, form in other._values[slot].items():
             self._store_value(slot, key, form)
@@ -468,7 +467,7 @@ class Store(CompressingStore):
             self._unsaved[slot] = other._unsaved[slot]
         Store.remove_keys_of_slots(other, [slot])
 
-    def swap_keys_with(self, other: "Store") -> None:
+    def swap_keys_with(self, other: Store) -> None:
         """Exchange the keys of two stores."""
         for name in (
             "_values",
@@ -570,7 +569,7 @@ def _require_string_type(value: Value | None) -> bytes | bytearray | None:
     raise WRONG_TYPE
 
 
-def _check_type(value: Value | None, kind: type[T]) -> T | None:
+def _check_type[T](value: Value | None, kind: type[T]) -> T | None:
     if value is None or type(value) is kind:
         return value
     raise WRONG_TYPE

@@ -230,7 +230,7 @@ class GeoSearch:
         self.shape = POLYGON
         self._polygon = Polygon(self._polygon_vertices)
 
-    def _area(self) -> "Circle | Rectangle | Polygon":
+    def _area(self) -> Circle | Rectangle | Polygon:
         if self._polygon is not None:
             return self._polygon
         if self.shape == BOX:

@@ -231,7 +231,7 @@ class _Cell:
     bits: int
     bits_per_coordinate: int
 
-    def neighbor(self, x: int, y: int) -> "_Cell":
+    def neighbor(self, x: int, y: int) -> _Cell:
         """Return the cell `x` steps east and `y` steps north, wrapping around at the edges."""
         return _Cell(
             self._step_coordinate_bits(x, _EVEN_BITS << 1)

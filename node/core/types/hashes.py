@@ -60,7 +60,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
     @classmethod
     def from_flat_pairs(
         cls, texts: list[bytes], limits: EncodingLimits, *, was_packed: bool
-    ) -> "HashValue":
+    ) -> HashValue:
         """Create a hash from the alternating fields and values in a snapshot.
 
         A hash that was packed stays packed until its next change, even if its strings are too long.
@@ -223,7 +223,7 @@ class HashValue(dict[bytes, bytes], ScannableCollection, Packable):
         value.update(contents)
         return value
 
-    def copy(self) -> "HashValue":
+    def copy(self) -> HashValue:
         """Return an independent copy that shares the bytes objects."""
         other = HashValue(self.limits)
         other.update(self)

@@ -166,7 +166,7 @@ class ListValue(deque[bytes], Packable):
         value.is_quicklist = False
         return value
 
-    def copy(self) -> "ListValue":
+    def copy(self) -> ListValue:
         """Return an independent copy that shares the bytes objects."""
         other = ListValue(self, self.limits)
         other.is_quicklist = self.is_quicklist

@@ -33,7 +33,7 @@ class LogEntry:
     client_info: bytes
     count: int = 1
 
-    def is_similar_to(self, other: "LogEntry") -> bool:
+    def is_similar_to(self, other: LogEntry) -> bool:
         """Return whether two entries should be merged."""
         return (
             self.reason is other.reason

@@ -7,7 +7,7 @@ raises a descriptive `ValueError`, because a member that can't parse its own sta
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from ....gossip.model.state import mask_to_bitmap
 from ....gossip.protocol.limits import MAX_REPLICATION_OFFSET, SLOT_COUNT
@@ -28,8 +28,6 @@ _ID_PATTERN: Final = re.compile(r"[\w-]{1,255}", re.ASCII)
 _SLOT_RANGE_PATTERN: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?", re.ASCII)
 #: Placeholder for a missing value.
 NONE_PLACEHOLDER: Final = "-"
-
-Value = TypeVar("Value")
 
 
 # ---- writing -------------------------------------------------------------------------------------
@@ -180,10 +178,10 @@ class _NameValuePairs:
         if len(tokens) % 2 or len(self._values) < len(single):
             raise ValueError(f"expected name-value pairs: {' '.join(tokens)[:200]!r}")
 
-    def take_optional(self, name: str, parse: Callable[[str], Value]) -> Value | None:
+    def take_optional[Value](self, name: str, parse: Callable[[str], Value]) -> Value | None:
         return self.take(name, parse) if name in self._values else None
 
-    def take(self, name: str, parse: Callable[[str], Value]) -> Value:
+    def take[Value](self, name: str, parse: Callable[[str], Value]) -> Value:
         if name not in self._values:
             raise ValueError(f"{name} is missing")
         return parse(self._values.pop(name))

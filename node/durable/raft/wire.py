@@ -117,7 +117,7 @@ def encode_message(message: BusMessage) -> str:
     name = _WIRE_NAMES[type(message)]
     values = map(message.__getattribute__, message.__match_args__)
     writers = (codec.serialize for codec in _MESSAGE_FORMATS[name][1])
-    return " ".join([name, *map(call, writers, values)])
+    return " ".join([name, *map(call, writers, values, strict=False)])
 
 
 def parse_message(text: str) -> BusMessage:
@@ -128,4 +128,4 @@ def parse_message(text: str) -> BusMessage:
     readers = [codec.parse for codec in _MESSAGE_FORMATS[name][1]]
     if len(tokens) != len(readers):
         raise ValueError(f"{name} needs {len(readers)} values, not {len(tokens)}")
-    return _MESSAGE_FORMATS[name][0](*map(call, readers, tokens))
+    return _MESSAGE_FORMATS[name][0](*map(call, readers, tokens, strict=False))

@@ -259,7 +259,7 @@ class Cursor:
             self.buffer_start_offset + failure.needed_bytes,
         )
 
-    def parse_when_available(self, parse: Callable[["Cursor"], T]) -> IncrementalRead[T]:
+    def parse_when_available[T](self, parse: Callable[[Cursor], T]) -> IncrementalRead[T]:
         """Call `parse` until it has enough input. It must not modify anything before that."""
         while True:
             start = self.buffer_index
@@ -269,7 +269,7 @@ class Cursor:
                 need = self.rewind_and_request_input(failure, start)
             yield need
 
-    def read_counted_items(self, parse: Callable[["Cursor"], object]) -> IncrementalRead[None]:
+    def read_counted_items(self, parse: Callable[[Cursor], object]) -> IncrementalRead[None]:
         """Read a count, and then that many items in the same way as `parse_when_available`."""
         for _ in range((yield from self.parse_when_available(Cursor.read_length))):
             start = self.buffer_index

@@ -197,7 +197,7 @@ def decode_functions_untrusted(payload: bytes) -> list[bytes]:
             raise CorruptSnapshotError(cursor.buffer_index, "given type is not a function")
         try:
             codes.append(cursor.read_string())
-        except (CorruptDataError, IncompleteDataError):
+        except CorruptDataError, IncompleteDataError:
             raise CorruptSnapshotError(
                 cursor.buffer_index, "Failed loading library payload"
             ) from None

@@ -247,7 +247,7 @@ def _read_hash(
     value = HashValue(limits)
 
     def add(texts: list[bytes]) -> None:
-        if not all(map(value.put, texts[::2], texts[1::2])):
+        if not all(map(value.put, texts[::2], texts[1::2], strict=False)):
             raise CorruptDataError(_DUPLICATE_FIELD_MESSAGE)
 
     yield from cursor.read_string_groups(

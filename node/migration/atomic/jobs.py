@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import Enum, auto
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import define, field
 
@@ -20,9 +20,6 @@ TARGET_LOST_DATA_MESSAGE: Final = (
     "The target lost the data it had received, so the slots stay on this node"
 )
 CANCELLED_MESSAGE: Final = "Cancelled by an operator"
-
-State = TypeVar("State", bound=Enum)
-Event = TypeVar("Event", bound=Enum)
 
 
 class JobEndedError(Exception):
@@ -113,7 +110,9 @@ IMPORT_TRANSITIONS: Final[Mapping[JobState, Mapping[JobEvent, JobState]]] = {
 }
 
 
-def next_state(table: Mapping[State, Mapping[Event, State]], state: State, event: Event) -> State:
+def next_state[State: Enum, Event: Enum](
+    table: Mapping[State, Mapping[Event, State]], state: State, event: Event
+) -> State:
     """Return the state that an event leads to. A missing entry is a bug in the caller."""
     assert event in table.get(state, {}), f"{event} is not allowed in {state}"
     return table[state][event]

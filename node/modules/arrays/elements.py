@@ -106,7 +106,7 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
         self._value_bytes += sum(map(len, new)) - sum(map(len, removed))
         return len(removed)
 
-    def _replace_pages(self, pages: slice, indexes: "array[int]", texts: list[bytes]) -> None:
+    def _replace_pages(self, pages: slice, indexes: array[int], texts: list[bytes]) -> None:
         """Replace the given pages with the elements, split evenly into as many as needed."""
         count = -(-len(texts) // PAGE_MAX_ELEMENTS)
         parts = [
@@ -121,7 +121,7 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
         yield from chain.from_iterable(self.items_in_range(0, MAX_ARRAY_LENGTH))
 
     @classmethod
-    def load(cls, parts: SavedParts, version: int) -> "Array":
+    def load(cls, parts: SavedParts, version: int) -> Array:
         self = cls()
         self.next_insert_index = parts.uint64()
         if version:

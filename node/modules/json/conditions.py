@@ -44,7 +44,11 @@ def json_equal(one: Any, other: Any) -> bool:
             and all(json_equal(value, other[key]) for key, value in one.items())
         )
     if type(one) is list:
-        return type(other) is list and len(one) == len(other) and all(map(json_equal, one, other))
+        return (
+            type(other) is list
+            and len(one) == len(other)
+            and all(map(json_equal, one, other, strict=True))
+        )
     # In Python, True equals 1.
     return one is other or (type(one) is not bool and type(other) is not bool and one == other)
 

@@ -136,7 +136,7 @@ def _store_at_locations(
             if (type(container) is dict) == (type(name) is str):
                 replaced.append(container.get(name) if type(name) is str else container[name])
                 container[name] = next(copies)[0]
-        except (KeyError, IndexError, TypeError):
+        except KeyError, IndexError, TypeError:
             continue
     return replaced
 
@@ -218,7 +218,7 @@ def json_merge(key: Key[Document], path: bytes, value: bytes) -> Status | None:
             container = container_of(location, root)
             name = location[1]
             container[name] = _apply_merge_patch(container[name], next(copies)[0], removed)
-        except (KeyError, IndexError, TypeError):
+        except KeyError, IndexError, TypeError:
             continue  # Removed by the merge into an enclosing value.
     if not locations:
         locations = _locations_for_json_set(parsed, root[0], value)
@@ -399,7 +399,7 @@ def _power(base: Any, exponent: Any) -> Any:
         return base ** min(exponent, 64 + exponent % 2)
     try:
         return math.pow(base, exponent)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return math.nan
 
 

@@ -41,7 +41,7 @@ def _arithmetic_operator(
             return None
         try:
             result = calculate(one, other)
-        except (ArithmeticError, ValueError):
+        except ArithmeticError, ValueError:
             return math.nan
         return result if isinstance(result, float) else math.nan
 

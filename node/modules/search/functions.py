@@ -50,7 +50,7 @@ def _wrap_math_function(calculate: Callable[[float], float]) -> Callable[[RowVal
             return None
         try:
             return float(calculate(number))
-        except (ArithmeticError, ValueError):
+        except ArithmeticError, ValueError:
             return math.nan
 
     return run

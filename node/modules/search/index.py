@@ -187,7 +187,7 @@ class Index:
             }
         try:
             parsed = self._parse_documents(documents.values())
-        except (TimeoutError, MemoryError):
+        except TimeoutError, MemoryError:
             raise  # These aren't caused by the documents.
         except Exception as failure:
             for key in documents:
@@ -236,7 +236,7 @@ class Index:
     def _requeue_over_budget_keys(self) -> None:
         """Queue the documents that exceeded their budget, if a limit has been raised since."""
         if self._over_budget_keys and any(
-            map(gt, self._budget.allowance, self._smallest_exceeded_budget)
+            map(gt, self._budget.allowance, self._smallest_exceeded_budget, strict=False)
         ):
             self._keys_awaiting_initial_scan += reversed(self._over_budget_keys)
             self._over_budget_keys.clear()

@@ -22,7 +22,7 @@ def charge_for_result_entries(count: int, extra_bytes: int = 0) -> None:
     budget().spend(size_bytes=RESULT_ENTRY_OVERHEAD_BYTES * count + extra_bytes)
 
 
-def run_in_batches(
+def run_in_batches[T](
     items: Sequence[T], process: Callable[[Sequence[T]], object], first_size: int | None = None
 ) -> Suspendable[None]:
     """Call `process` on successive batches of items, pausing only if the work takes long."""
@@ -43,14 +43,16 @@ def run_in_batches(
         )
 
 
-def map_in_batches(items: Sequence[T], convert: Callable[[T], Any]) -> Suspendable[list[Any]]:
+def map_in_batches[T](items: Sequence[T], convert: Callable[[T], Any]) -> Suspendable[list[Any]]:
     """Like `map`, but work in batches and return a list."""
     results: list[Any] = []
     yield from run_in_batches(items, lambda batch: results.extend(map(convert, batch)))
     return results
 
 
-def filter_in_batches(items: Sequence[T], predicate: Callable[[T], object]) -> Suspendable[list[T]]:
+def filter_in_batches[T](
+    items: Sequence[T], predicate: Callable[[T], object]
+) -> Suspendable[list[T]]:
     """Like `filter`, but work in batches and return a list."""
     results: list[T] = []
     yield from run_in_batches(items, lambda batch: results.extend(filter(predicate, batch)))

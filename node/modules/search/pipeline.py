@@ -49,7 +49,7 @@ class Pipeline:
     #: The field names produced by earlier steps.
     _produced_fields: set[bytes] = field(factory=set)
     #: The last SORTBY, as long as a following LIMIT can still set how many rows it keeps.
-    _last_sort_step: "_SortStep | None" = None
+    _last_sort_step: _SortStep | None = None
 
     def ensure_fields_loaded(self, names: Sequence[bytes]) -> None:
         """Ensure that these fields are loaded, unless an earlier step produces them."""

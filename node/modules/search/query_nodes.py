@@ -91,7 +91,7 @@ class QueryNode:
     profile_type_name: ClassVar[str]
 
     @property
-    def children(self) -> "Sequence[QueryNode]":
+    def children(self) -> Sequence[QueryNode]:
         return ()
 
     def precompute_matches(self, search: SearchContext) -> Suspendable[None]:

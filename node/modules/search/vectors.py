@@ -70,7 +70,7 @@ class VectorColumn:
         return self._rows.parse_vector(array(type_code, values[0]).tobytes(), type_code.encode())
 
     def add(self, documents: Mapping[int, bytes]) -> None:
-        row_indexes = map(self._rows.add, documents, documents.values())
+        row_indexes = map(self._rows.add, documents, documents.values(), strict=True)
         self._row_by_doc_id.update(zip(documents, row_indexes, strict=True))
 
     def remove(self, documents: Sequence[int]) -> None:

@@ -134,7 +134,7 @@ class TDigest(Value, name="TDIS-TYPE"):
         self.weights.append(weight)
         self.unmerged_weight += weight
 
-    def merge_from(self, other: "TDigest") -> None:
+    def merge_from(self, other: TDigest) -> None:
         """Add the centroids of another digest."""
         self.compress()
         other.compress()
@@ -306,7 +306,7 @@ class TDigest(Value, name="TDIS-TYPE"):
         yield from map(float, self.weights)
 
     @classmethod
-    def load(cls, parts: SavedParts, version: int) -> "TDigest":
+    def load(cls, parts: SavedParts, version: int) -> TDigest:
         compression = parts.double()
         min_value = parts.double()
         max_value = parts.double()

@@ -162,20 +162,20 @@ class BucketGrid(NamedTuple):
 class Samples(NamedTuple):
     """Ascending timestamps, each with a value or a row from `join_aggregation_columns`."""
 
-    times: "array[int]"
-    values: "array[float]"
+    times: array[int]
+    values: array[float]
 
     @property
     def values_per_timestamp(self) -> int:
         """The number of values per timestamp."""
         return len(self.values) // len(self.times) if self.times else 1
 
-    def between(self, start: int, end: int) -> "Samples":
+    def between(self, start: int, end: int) -> Samples:
         """Return the samples from `start` to `end` inclusive."""
         low, high = bisect_left(self.times, start), bisect_right(self.times, end)
         return Samples(self.times[low:high], self.values[low:high])
 
-    def limit(self, count: int | None, *, is_reversed: bool) -> "Samples":
+    def limit(self, count: int | None, *, is_reversed: bool) -> Samples:
         """Return the first `count` samples, or the last `count` if `is_reversed` is set."""
         if count is None or count >= len(self.times):
             return self

@@ -152,7 +152,7 @@ def _parse_request(subcommand: bytes, args: Sequence[bytes]) -> tuple[SeriesSele
 
 def _read_local_series(
     subcommand: bytes, selection: SeriesSelection, range_query: RangeQuery
-) -> Generator[SeriesResult, None, None]:
+) -> Generator[SeriesResult]:
     """Yield the matching series on this node."""
     for key in _local_matching_keys(selection):
         series = series_at_other_key(key)

@@ -108,7 +108,7 @@ class Series(SeriesData, Value, name="TSDB-TYPE", version=snapshots.ENCODING_VER
         return snapshots.save(self)
 
     @classmethod
-    def load(cls, parts: SavedParts, version: int) -> "Series":
+    def load(cls, parts: SavedParts, version: int) -> Series:
         self = cls()
         snapshots.load(self, parts, version)
         return self

@@ -143,7 +143,7 @@ def load(series: SeriesData, parts: SavedParts, version: int) -> None:
     for _ in range(parts.integer()):
         _load_chunk(series, parts, is_compressed=not options & _UNCOMPRESSED_FLAG)
     times = series.times
-    if times and (times[0] < 0 or not all(map(lt, times, islice(times, 1, None)))):
+    if times and (times[0] < 0 or not all(map(lt, times, islice(times, 1, None), strict=False))):
         raise ValueError("a series with samples in the wrong order")
 
 

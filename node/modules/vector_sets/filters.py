@@ -231,7 +231,7 @@ class FilterExpression:
     def __call__(self, attributes: bytes) -> bool:
         try:
             decoded = _JSON_DECODER.decode(attributes.decode())
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return False
         if type(decoded) is not dict:
             return False

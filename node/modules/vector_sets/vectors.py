@@ -225,7 +225,7 @@ class VectorSet(Value, name="vectorset", version=1000):
     # --- search ----------------------------------------------------------------------------------
 
     @contextmanager
-    def snapshot(self) -> Iterator["VectorSetSnapshot"]:
+    def snapshot(self) -> Iterator[VectorSetSnapshot]:
         """Provide a point-in-time view of the set for a search in another thread."""
         snapshot = VectorSetSnapshot(self, self._encoded_vectors, self._norms_and_max_components)
         self._snapshots.append(snapshot)
@@ -260,7 +260,7 @@ class VectorSet(Value, name="vectorset", version=1000):
         yield self.add_or_update_count
 
     @classmethod
-    def load(cls, parts: SavedParts, version: int) -> "VectorSet":
+    def load(cls, parts: SavedParts, version: int) -> VectorSet:
         require_numpy()
         dimensions, count, options, flags = [parts.integer() for _ in range(4)]
         encoding = ENCODINGS_BY_CODE[options & 255]

@@ -311,7 +311,7 @@ class Planner:
         if peers == self._peer_list:
             return
         # The order rarely changes, so comparing by position skips most unchanged members.
-        is_new = chain(map(ne, peers, self._peer_list), repeat(True))
+        is_new = chain(map(ne, peers, self._peer_list, strict=False), repeat(True))
         self._peer_list = peers
         for peer in compress(peers, is_new):
             old = self._peers.get(peer.node_id)

@@ -30,14 +30,14 @@ class Declaration(NamedTuple):
         """
         return int.from_bytes(sha256(self.cluster_id.encode()).digest()[:8]) if self.version else 0
 
-    def is_other_cluster_than(self, other: "Declaration") -> bool:
+    def is_other_cluster_than(self, other: Declaration) -> bool:
         """Return whether the two are known to describe different clusters."""
         return self.version > 0 and other.version > 0 and self.cluster_id != other.cluster_id
 
-    def is_newer_than(self, other: "Declaration") -> bool:
+    def is_newer_than(self, other: Declaration) -> bool:
         return (self.version, self.author_id) > (other.version, other.author_id)
 
-    def merged_with(self, other: "Declaration") -> "Declaration":
+    def merged_with(self, other: Declaration) -> Declaration:
         """Return the newer declaration, which only awaits a restore if both do.
 
         Otherwise, setting the shape on a node that missed the end of the restore would make the

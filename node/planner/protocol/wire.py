@@ -8,13 +8,11 @@ import json
 from enum import Enum
 from functools import cache
 from types import UnionType
-from typing import Any, Final, TypeVar, cast, get_args, get_origin, get_type_hints
+from typing import Any, Final, cast, get_args, get_origin, get_type_hints
 
 from ....slots.shape import Shape
 from ....slots.slotset import SlotSet
 from .messages import Message
-
-T = TypeVar("T")
 
 MAX_STRING_CHARS: Final = 512
 _INTEGER_UPPER_BOUND: Final = 1 << 63
@@ -27,7 +25,7 @@ def to_json(value: object) -> str:
     return json.dumps(value, separators=(",", ":"), default=_to_json_value)
 
 
-def from_json(kind: type[T], text: str | bytes) -> T:
+def from_json[T](kind: type[T], text: str | bytes) -> T:
     """Decode a record. Raise ValueError if it is malformed."""
     return cast("T", _decode_value(kind, _parse_json(text)))
 
@@ -80,7 +78,7 @@ def _decode_value(kind: Any, value: object) -> object:
 def _decode_record(kind: Any, values: list[object]) -> object:
     if len(values) < len(kind._fields) - len(kind._field_defaults):
         raise ValueError(f"incomplete {kind.__name__}")
-    record = kind(*map(_decode_value, _field_types(kind), values))
+    record = kind(*map(_decode_value, _field_types(kind), values, strict=False))
     if isinstance(record, Shape) and not record.is_valid:
         raise ValueError("impossible shape")
     return record

@@ -80,17 +80,17 @@ class ShardRules(Protocol):
     #: Whether a node only counts for a shard once the primary has added it as a member.
     has_member_lists: bool
 
-    def plan_succession(self, layout: "Layout", shard: Shard) -> Plan:
+    def plan_succession(self, layout: Layout, shard: Shard) -> Plan:
         """Return the plan for a shard whose primary is gone."""
 
-    def outage_plan(self, layout: "Layout", shard: Shard) -> Plan | None:
+    def outage_plan(self, layout: Layout, shard: Shard) -> Plan | None:
         """Return a plan that explains why a shard is down, or None."""
 
-    def repair(self, layout: "Layout") -> Iterator[Plan]:
+    def repair(self, layout: Layout) -> Iterator[Plan]:
         """Yield the steps that repair the member lists of shards."""
 
     def plan_leave_shard(
-        self, layout: "Layout", node: Member, reason: str, new_primary: Member | None = None
+        self, layout: Layout, node: Member, reason: str, new_primary: Member | None = None
     ) -> Plan:
         """Return the next step for taking a node out of its shard, optionally into another."""
 

@@ -34,7 +34,7 @@ class _InMemorySocket(sockets.PlaceholderSocket):
         self.pending_request_data = self.pending_request_data[size:]
         return data
 
-    def send(self, data: "bytes | memoryview", flags: int = 0) -> int:  # type: ignore[override]
+    def send(self, data: bytes | memoryview, flags: int = 0) -> int:  # type: ignore[override]
         """Store a reply from the data plane and wake the caller."""
         self.replies.append(bytes(data))
         self.reply_or_close_event.set()

@@ -112,7 +112,7 @@ class LoginQueue:
         """Subtract the time since `started_ns` from the allowance."""
         self._spent_cpu_ns += self.timer() - started_ns
 
-    def enqueue(self, session: Session, throttle: "_LoginThrottle", *, is_new: bool) -> None:
+    def enqueue(self, session: Session, throttle: _LoginThrottle, *, is_new: bool) -> None:
         """Stop reading from a client until its turn. A new client skips ahead of the others."""
         self._waiting_clients[session] = throttle
         self._waiting_clients.move_to_end(session, last=not is_new)

@@ -111,7 +111,7 @@ class _Handshake:
     def _read(self, size: int) -> None:
         try:
             data = self.peer_socket.recv(size)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         self._received_bytes += len(data)
         if not data or self._received_bytes > _HANDSHAKE_INPUT_MAX_BYTES:

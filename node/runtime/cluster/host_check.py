@@ -56,6 +56,6 @@ async def is_host_silent(order: CheckHost, source: str | None, links: Sequence[P
                     return not any(map(has_answered, links))
                 attempt = sockets.start_attempt(ips[len(attempts) % len(ips)], order.cport, source)
                 attempts.append(stack.enter_context(closing(attempt)))
-    except (OSError, trio.TooSlowError):
+    except OSError, trio.TooSlowError:
         # This is either a refusal, or a local problem such as a lack of file descriptors.
         return False

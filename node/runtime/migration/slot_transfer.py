@@ -155,7 +155,7 @@ class SlotSender:
                     return SlotLink(self._plane, stream, job)
         except NodeAuthError as failure:
             raise SlotLinkError(str(failure)) from None
-        except (OSError, trio.BrokenResourceError, trio.TooSlowError):
+        except OSError, trio.BrokenResourceError, trio.TooSlowError:
             raise LinkLostError(f"Cannot connect to {node.ip}:{node.port}") from None
         link = SlotLink(self._plane, stream, job)
         config = self._machine.config

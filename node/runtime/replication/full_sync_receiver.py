@@ -121,8 +121,8 @@ class FullSyncReceiver:
         return not limit_bytes or 2 * self._machine.keyspace.budget.used_bytes <= limit_bytes
 
     async def _tee_to_file(
-        self, path: str | None, chunks: "_SnapshotChunks"
-    ) -> AsyncGenerator[bytes, None]:
+        self, path: str | None, chunks: _SnapshotChunks
+    ) -> AsyncGenerator[bytes]:
         """Yield the pieces, after writing each to the file."""
         disk = self._disk
         if path is None:
@@ -173,7 +173,7 @@ class FullSyncReceiver:
             self._log.exception("Unexpected error while loading a snapshot", failure)
             raise SnapshotRefusedError(f"{_LOAD_FAILED_MESSAGE}: {failure!r}.") from None
 
-    async def _receive_to_file(self, path: str, chunks: "_SnapshotChunks") -> int:
+    async def _receive_to_file(self, path: str, chunks: _SnapshotChunks) -> int:
         """Write the snapshot to a file, check that it is complete, and return its size."""
         check = IntegrityCheck(check_checksum=self._machine.config.rdbchecksum)
         size_bytes = 0
@@ -494,7 +494,7 @@ def _stream_database(sink: KeyspaceSink) -> int:
     return max(parse_integer(sink.aux_fields.get(b"repl-stream-db", b"0")) or 0, 0)
 
 
-async def _read_file_chunks(path: str) -> AsyncGenerator[bytes, None]:
+async def _read_file_chunks(path: str) -> AsyncGenerator[bytes]:
     with files.open_for_reading(path) as file:
         while chunk := file.read(_CHUNK_BYTES):
             yield chunk
@@ -512,7 +512,7 @@ class _SnapshotChunks:
         #: The input after the snapshot.
         self.trailing_input = b""
 
-    async def iter_chunks(self) -> AsyncGenerator[bytes, None]:
+    async def iter_chunks(self) -> AsyncGenerator[bytes]:
         """Yield the remaining chunks."""
         while not self._is_complete:
             chunk = await self._receive()

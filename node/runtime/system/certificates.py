@@ -123,7 +123,7 @@ def _read_certificates(path: str | PurePath | None) -> list[Certificate]:
             files.read_bytes(path).decode("latin-1")
         )
         return [parse_certificate(ssl.PEM_cert_to_DER_cert(text)) for text in texts]
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         # The CA directory may contain unrelated files, which don't affect TLS.
         return []
 

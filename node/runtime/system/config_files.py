@@ -31,7 +31,7 @@ class DiskFiles:
         """Return whether this system accepts `name` as the name of an ordinary file."""
         return files.is_valid_file_name(name)
 
-    def for_dry_run(self, directory: str) -> "DiskFiles":
+    def for_dry_run(self, directory: str) -> DiskFiles:
         """Return a view of the same files that has its own working directory."""
         return _DryRunFiles(directory)
 

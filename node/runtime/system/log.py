@@ -107,6 +107,6 @@ def _write_to_stream(stream: TextIO | None, text: str) -> None:
             # For example, pipes use a legacy encoding on Windows.
             stream.write(text.encode("ascii", "backslashreplace").decode())
         stream.flush()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         # The stream has no reader anymore.
         return

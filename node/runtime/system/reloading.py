@@ -7,7 +7,7 @@ credentials stay in effect, and the file is tried again at every poll.
 
 from collections.abc import Callable
 from math import inf
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import trio
 
@@ -15,8 +15,6 @@ from ...dispatch.request_stats import CredentialReloadStats, RequestStats
 from ...machine import Machine
 from ...platforms import clocks, files, threads
 from .clock import update_clock
-
-T = TypeVar("T")
 
 POLL_INTERVAL_S: Final = 1.0
 #: New contents must stay the same for this long, since the file may still be being written.
@@ -29,7 +27,7 @@ class CredentialError(Exception):
     """A credential file is unreadable or invalid. The message never contains a secret."""
 
 
-class ReloadableCredential(Protocol[T]):
+class ReloadableCredential[T](Protocol):
     """A kind of credential that comes from files. `T` represents their contents."""
 
     #: The name in log messages, INFO and metrics.
@@ -59,7 +57,7 @@ def read_file(path: str) -> bytes:
 class CredentialReloader:
     """Keeps one kind of credential up to date. `flush` disconnects the clients that were closed."""
 
-    def __init__(
+    def __init__[T](
         self, credential: ReloadableCredential[T], machine: Machine, flush: Callable[[], object]
     ) -> None:
         self._credential = credential
@@ -154,7 +152,7 @@ class CredentialReloader:
             )
 
 
-async def _in_thread(function: Callable[[], T]) -> T:
+async def _in_thread[T](function: Callable[[], T]) -> T:
     try:
         return await threads.run_in_thread(function, may_hang=True)
     except threads.NoThreadError:

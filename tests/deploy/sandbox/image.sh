@@ -1,12 +1,13 @@
 #!/bin/bash
 # image.sh DIRECTORY PYTHON [quick]: builds tools/deploy/Dockerfile without a registry, into DIRECTORY/*.tar.
 #
-# The two base images are stand-ins with the same names: Debian 12 with its Python 3.11. `quick` puts
-# the files of the working tree, and its compiled core, on top of the last image instead.
+# The two base images are stand-ins with the same names: Debian 12 with conda-forge's Python.
+# `quick` puts the files of the working tree, and its compiled core, on top of the last image instead.
 set -euo pipefail
 images=$1 python=$2 way=${3:-}
 project=$(realpath "$(dirname "$0")/../../..")
 recipe=$project/tools/deploy/Dockerfile
+version=$(<"$project/.python-version")
 mkdir -p "$images"
 export BUILDAH_ISOLATION=chroot TMPDIR=$images
 
@@ -18,11 +19,14 @@ stand_in() { # TAG PACKAGES
     echo "making a stand-in for the image python:$1"
     local files=$images/python-$1.files box
     [ -s "$files" ] || mmdebstrap --quiet --variant=essential --format=tar \
-        --include="passwd,python3-venv,python-is-python3$2" \
+        --include="passwd$2" \
         --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
         bookworm "$files"
+    [ -d "$images/python" ] || micromamba create --quiet --yes --channel conda-forge \
+        --prefix "$images/python" --relocate-prefix /usr/local "python=$version" pip
     box=$(build from scratch)
     build add --quiet "$box" "$files" /
+    build add --quiet "$box" "$images/python" /usr/local
     build config --env PATH=/usr/local/bin:/usr/sbin:/usr/bin "$box"
     [ -z "$2" ] || build config --env PIP_NO_INDEX=1 --env PIP_FIND_LINKS=/wheels "$box"
     build commit --quiet --rm "$box" "localhost/python:$1" >/dev/null
@@ -31,11 +35,9 @@ stand_in() { # TAG PACKAGES
 
 # The build has no network, so all that the project needs is downloaded first.
 download() {
-    # pip evaluates markers for its own Python rather than the image's, so remove them, along with
-    # the pins for later versions of Python.
-    sed -e '/ ; python_full_version >= /,/[^\\]$/d' -e 's/ ; .* \\$/ \\/' \
-        "$project"/tools/dev/locks/{build,all}.txt >"$images/needs.txt"
-    "$python" -m pip --quiet --quiet --disable-pip-version-check download --python-version 3.11 \
+    # pip evaluates markers for its own Python rather than the image's, so remove them.
+    sed 's/ ; .* \\$/ \\/' "$project"/tools/dev/locks/{build,all}.txt >"$images/needs.txt"
+    "$python" -m pip --quiet --quiet --disable-pip-version-check download --python-version "$version" \
         --no-deps --only-binary :all: --dest "$images/wheels" --requirement "$images/needs.txt"
 }
 
@@ -51,9 +53,9 @@ overlay() {
     build commit --quiet --rm "$box" localhost/clustrio:test >/dev/null
 }
 
-stand_in 3.13-slim ""
+stand_in "$version-slim" ""
 if [ "$way" != quick ] || ! exists localhost/built; then
-    stand_in 3.13 ,python3-pip,python3-dev,gcc,libc6-dev
+    stand_in "$version" ,gcc,libc6-dev
     download
     build build --pull-never --volume "$images/wheels:/wheels:ro" --file "$recipe" \
         --ignorefile "$recipe.dockerignore" --tag localhost/built "$project"
@@ -62,7 +64,7 @@ if [ "$way" = quick ]; then overlay; else build tag localhost/built localhost/cl
 
 # Each pod also has a container that only holds its namespaces.
 if ! exists localhost/pause:test; then
-    box=$(build from --pull-never localhost/python:3.13-slim)
+    box=$(build from --pull-never "localhost/python:$version-slim")
     build config --entrypoint '["sleep", "infinity"]' "$box"
     build commit --quiet --rm "$box" localhost/pause:test >/dev/null
 fi

@@ -41,7 +41,7 @@ class Member(MemoryNode):
         assert self.call("CONFIG", "SET", "cluster-secret", secrets) == "OK"
 
     def start_handshake(
-        self, target: "Member", login: bytes = LOGIN_AS_NODE, address: Address = LOCAL_ADDRESS
+        self, target: Member, login: bytes = LOGIN_AS_NODE, address: Address = LOCAL_ADDRESS
     ) -> OutboundHandshake:
         return self.machine.parts[NodeAuthentication].start_handshake(
             target.core.node_id, address, login

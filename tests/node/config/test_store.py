@@ -40,7 +40,7 @@ class MemoryFiles:
         self.entered.append(path)
         return path
 
-    def for_dry_run(self, directory: str) -> "MemoryFiles":
+    def for_dry_run(self, directory: str) -> MemoryFiles:
         return MemoryFiles(**self.texts)
 
 

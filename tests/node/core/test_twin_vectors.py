@@ -106,7 +106,7 @@ def test_dot_products_with_rows_computes_products_and_hamming_distances(
     random = Random(seed)
     rows = [b"\x80" * size, *(random.randbytes(size) for _ in range(70))]
     for row in rows[:2]:
-        products = [sum(map(mul, array("b", each), array("b", row))) for each in rows]
+        products = [sum(map(mul, array("b", each), array("b", row), strict=True)) for each in rows]
         bits = [(int.from_bytes(each) ^ int.from_bytes(row)).bit_count() for each in rows]
         for are_bits, expected in ((False, products), (True, bits)):
             found = core.dot_products_with_rows(b"".join(rows), row, are_bits=are_bits)

@@ -50,7 +50,7 @@ class NumberListValue(Value, name="test-pile", version=2):
         return [len(self.numbers), *self.numbers]
 
     @classmethod
-    def load(cls, parts: Iterator[Any], version: int) -> "NumberListValue":
+    def load(cls, parts: Iterator[Any], version: int) -> NumberListValue:
         assert version == 2
         return cls([next(parts) for _ in range(next(parts))])
 

@@ -20,7 +20,7 @@ class TextValue(Value, name="test-note"):
         return [self.text]
 
     @classmethod
-    def load(cls, parts: Iterator[bytes], version: int) -> "TextValue":
+    def load(cls, parts: Iterator[bytes], version: int) -> TextValue:
         return cls(next(parts))
 
     def estimate_bytes(self, samples: int) -> int:

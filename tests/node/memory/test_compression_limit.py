@@ -680,8 +680,7 @@ def test_compression_without_maxmemory_logs_warning() -> None:
 
 def test_enabling_compression_without_zstd_returns_error(monkeypatch: pytest.MonkeyPatch) -> None:
     node = CompressionNode(value_compression="no")
-    for name in ("compression.zstd", "backports.zstd"):
-        monkeypatch.setitem(sys.modules, name, None)
+    monkeypatch.setitem(sys.modules, "compression.zstd", None)
     load_zstd.cache_clear()
     with pytest.raises(ConfigFileError, match=r"value-compression yes.*it needs the .*zstd"):
         CompressionNode()

@@ -56,7 +56,7 @@ async def can_ping(port: int, context: ssl.SSLContext) -> bool:
     try:
         async with await connect(port, context) as stream:
             return await send_and_receive(stream, b"PING\r\n", 7) == b"+PONG\r\n"
-    except (trio.BrokenResourceError, OSError):
+    except trio.BrokenResourceError, OSError:
         return False
 
 

@@ -2,8 +2,6 @@
 generators.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import socket

@@ -2,8 +2,6 @@
 server.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Tests of glob patterns: handwritten cases, bounded running time, and random patterns."""
 
-from __future__ import annotations
-
 import random
 import time
 from typing import cast

@@ -2,8 +2,6 @@
 server.
 """
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from collections.abc import Iterable, Sequence
@@ -141,7 +139,7 @@ def test_randomly_corrupted_hyperloglog_raises_only_expected_errors() -> None:
         ):
             try:
                 operation(value)
-            except (NotHyperLogLogError, CorruptedHyperLogLogError):
+            except NotHyperLogLogError, CorruptedHyperLogLogError:
                 continue
 
 

@@ -1,7 +1,5 @@
 """Tests of LCS against the textbook algorithm and a real Redis server."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -2,8 +2,6 @@
 Redis server.
 """
 
-from __future__ import annotations
-
 import math
 import random
 

@@ -81,7 +81,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
         try:
             with inject_bugs(*[BUGS[bug]] if bug else []):
                 pyfuncitem.obj(**{name: pyfuncitem.funcargs[name] for name in names})
-        except (Exception, pytest.fail.Exception):
+        except Exception, pytest.fail.Exception:
             failures.append(traceback.format_exc())
         for cluster in simulate.clusters:
             print("\n".join(cluster.log))

@@ -92,10 +92,10 @@ class State(NamedTuple):
     #: The writes of the last primary that served.
     served_writes: Writes = ()
 
-    def with_node(self, index: int, node: Node) -> "State":
+    def with_node(self, index: int, node: Node) -> State:
         return self._replace(nodes=(*self.nodes[:index], node, *self.nodes[index + 1 :]))
 
-    def with_links(self, old: Link, new: Link) -> "State":
+    def with_links(self, old: Link, new: Link) -> State:
         nodes = (node._replace(link=new) if node.link is old else node for node in self.nodes)
         return self._replace(nodes=tuple(nodes))
 

@@ -62,7 +62,7 @@ class Rule:
         name = [vary_case(arg, random) for arg in self.full_name.upper().encode().split(b"|")]
         return name + draw_arguments(self.arguments, self.vocabulary, random, repeats)
 
-    def restricted_to(self, documented: DocumentedTokens) -> "Rule | None":
+    def restricted_to(self, documented: DocumentedTokens) -> Rule | None:
         """Return the rule without the options that a server doesn't support, or None if the command
         is unsupported.
         """

@@ -198,7 +198,7 @@ def test_reshard_succeeds_if_key_is_identical_on_source_and_target(
 
 
 def _interrupt_after(
-    process: "subprocess.Popen[str]", seconds: float, number: int | None = None
+    process: subprocess.Popen[str], seconds: float, number: int | None = None
 ) -> None:
     try:
         process.wait(seconds)

@@ -105,7 +105,7 @@ def test_compression_estimate_explains_why_it_is_unavailable(
     view: DataView, client: LocalConnection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail() -> None:
-        raise MissingLibraryError("pip install 'clustrio[compression]'")
+        raise MissingLibraryError("this Python was built without zstd")
 
     assert "no keys" in wait_for_estimate(view)["error"]
     client.call("MSET", "a", "x" * 100, "b", "y" * 100)
@@ -115,7 +115,7 @@ def test_compression_estimate_explains_why_it_is_unavailable(
     client.call("ACL", "SETUSER", "default", "-getrange")
     assert "+@read" in wait_for_estimate(view)["next"]
     monkeypatch.setattr(compression, "load_zstd", fail)
-    assert "clustrio[compression]" in wait_for_estimate(view)["next"]
+    assert "without zstd" in wait_for_estimate(view)["next"]
 
 
 @pytest.mark.parametrize(

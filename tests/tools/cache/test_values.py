@@ -56,7 +56,7 @@ class HardToSerializeModel(BaseModel):
     sizes: dict[int, tuple[UUID, frozenset[str]]] = {1: (UUID(int=7), frozenset("a"))}
     link: HttpUrl = HttpUrl("https://example.org/a")
     path: Path = Path("a/b")
-    parts: "list[HardToSerializeModel]" = []
+    parts: list[HardToSerializeModel] = []
 
     @computed_field
     def doubled(self) -> Decimal:
@@ -307,7 +307,7 @@ async def test_cached_function_resolves_forward_references_on_first_call(
         id: int
 
     @cache.of("late:{id}", ttl="1h")
-    async def late(id: "int | str", _database: "Connection | None" = None) -> "Late":
+    async def late(id: "int | str", _database: "Connection | None" = None) -> "Late":  # noqa: UP037
         return Late(int(id))
 
     with pytest.raises(TypeError, match=r"'Late' is not defined.*top level"):
@@ -315,6 +315,21 @@ async def test_cached_function_resolves_forward_references_on_first_call(
     monkeypatch.setitem(globals(), "Late", Late)
     assert [await late(1), await late(1), await late("1")] == [Late(1)] * 3
     assert late.stats.loads == 3
+
+
+async def test_cached_method_accepts_annotations_that_are_not_defined_yet(cache: Cache) -> None:
+    @dataclass
+    class Shop:
+        id: int
+
+        @classmethod
+        @cache.of("shop:{id}", ttl="1h")
+        async def find(cls, id: int, _database: Connection | None = None) -> Shop:
+            return cls(id)
+
+    find: Any = Shop.find
+    assert [await find(1), await find(1)] == [Shop(1)] * 2
+    assert find.stats.loads == 1
 
 
 async def test_caching_pydantic_model_without_return_annotation_raises_type_error(

@@ -32,7 +32,7 @@ def cluster(shared: LocalCluster) -> LocalCluster:
 
 
 @pytest.fixture
-def client(cluster: LocalCluster) -> Iterator["RedisCluster"]:
+def client(cluster: LocalCluster) -> Iterator[RedisCluster]:
     client = cluster.client()
     yield client
     client.close()

@@ -59,7 +59,7 @@ def no_failovers(cluster: LocalCluster) -> Iterator[None]:
 
 @pytest.mark.usefixtures("no_failovers")
 def test_local_cluster_serves_keys_and_all_nodes_agree_on_topology(
-    cluster: LocalCluster, client: "RedisCluster"
+    cluster: LocalCluster, client: RedisCluster
 ) -> None:
     for number in range(20):
         assert client.set(f"key{number}", number)
@@ -72,7 +72,7 @@ def test_local_cluster_serves_keys_and_all_nodes_agree_on_topology(
 
 
 def test_local_cluster_reset_flushes_data_without_restarting_nodes(
-    cluster: LocalCluster, client: "RedisCluster"
+    cluster: LocalCluster, client: RedisCluster
 ) -> None:
     client.set("key", "value")
     run_ids = [node.info("server")["run_id"] for node in cluster]
@@ -94,7 +94,7 @@ def test_replicas_of_returns_replicas_of_given_primary(cluster: LocalCluster) ->
 
 @pytest.mark.ci_cases("threads", "processes")
 def test_killed_node_refuses_connections_and_restarts_on_same_port(
-    cluster: LocalCluster, client: "RedisCluster"
+    cluster: LocalCluster, client: RedisCluster
 ) -> None:
     replica = cluster.kill(6).node
     assert not replica.is_running
@@ -193,7 +193,7 @@ def test_wait_for_replicas_covers_other_clients_and_slowest_replica(server: str 
 
 @pytest.mark.ci_cases("threads", "processes")
 def test_key_of_killed_primary_is_readable_after_failover(
-    cluster: LocalCluster, client: "RedisCluster"
+    cluster: LocalCluster, client: RedisCluster
 ) -> None:
     client.set("key", "value")
     cluster.primary_of("key").wait_for_replicas()
@@ -206,7 +206,7 @@ def test_key_of_killed_primary_is_readable_after_failover(
 
 
 def test_isolated_primary_is_replaced_and_stays_demoted_after_heal(
-    cluster: LocalCluster, client: "RedisCluster"
+    cluster: LocalCluster, client: RedisCluster
 ) -> None:
     lost = cluster.primary_of("key")
     cluster.isolate(lost)
@@ -267,7 +267,7 @@ def test_client_connections_can_be_slowed_and_partitioned(cluster: LocalCluster)
 
 @pytest.mark.usefixtures("no_failovers")
 def test_local_cluster_migrate_moves_empty_slot(
-    cluster: LocalCluster, client: "RedisCluster"
+    cluster: LocalCluster, client: RedisCluster
 ) -> None:
     slot = key_slot(b"key")
     target = next(node for node in cluster.nodes[:3] if node is not cluster.primary_of("key"))
@@ -278,7 +278,7 @@ def test_local_cluster_migrate_moves_empty_slot(
 
 @pytest.mark.usefixtures("no_failovers")
 def test_local_cluster_migrate_moves_slot_with_its_keys(
-    cluster: LocalCluster, client: "RedisCluster"
+    cluster: LocalCluster, client: RedisCluster
 ) -> None:
     for number in range(250):
         client.set(f"{{key}}{number}", number)
@@ -346,7 +346,7 @@ def test_scripted_error_reply_is_returned_requested_number_of_times(cluster: Loc
 
 @pytest.mark.usefixtures("no_failovers")
 def test_redis_py_transparently_retries_scripted_tryagain(
-    cluster: LocalCluster, client: "RedisCluster"
+    cluster: LocalCluster, client: RedisCluster
 ) -> None:
     if is_redis_server(cluster):
         pytest.skip("a real server says what it wants")

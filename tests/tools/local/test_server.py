@@ -364,7 +364,7 @@ def test_embedded_server_close_discards_writes_of_endless_lua_script(
 def test_unclosed_embedded_server_shuts_down_cleanly_at_program_exit(tmp_path: Path) -> None:
     program = f"""
 import clustrio, os, sys, warnings
-# Since Python 3.12, forking with threads causes a warning.
+# Forking with threads causes a warning.
 warnings.filterwarnings("ignore", "This process .* is multi-threaded")
 kept, temporary = clustrio.Server({str(tmp_path)!r}).start(), clustrio.Server().start()
 if {not IS_WINDOWS}:

@@ -72,7 +72,7 @@ def test_sentinels_monitor_and_discover_peers_with_tls_and_passwords(tmp_path: P
                     == [b"sentinel"]
                     for sentinel in sentinels
                 )
-            except (OSError, CallError):
+            except OSError, CallError:
                 return False
 
         wait_for(all_know_each_other)

@@ -105,7 +105,7 @@ def _digest_hash(key: bytes) -> DigestGenerator:
             reply = yield ("HPEXPIRETIME", key, "FIELDS", len(fields), *fields)
             # A server that doesn't know this command has no field TTLs.
             ttls = reply if isinstance(reply, list) else [_NO_TTL] * len(fields)
-            digest += sum(map(hash_replies, fields, page[1::2], ttls))
+            digest += sum(map(hash_replies, fields, page[1::2], ttls, strict=False))
         if cursor == b"0":
             return digest
 

@@ -223,7 +223,9 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
             link = self.get_or_open_link(address)
             info, *nodes = (
                 as_text(reply)
-                for reply in map(link.raise_if_error, commands, link.read_pipeline_replies())
+                for reply in map(
+                    link.raise_if_error, commands, link.read_pipeline_replies(), strict=False
+                )
             )
             found[address] = parse_info_fields(info)
             _require_primary(link, found[address])

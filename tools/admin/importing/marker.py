@@ -68,7 +68,7 @@ def decode_marker_untrusted(value: object) -> ImportMarker | None:
         names = ("source", "follower", "request", "obstacle", "loss")
         # JSON permits unpaired surrogates, which can't be printed.
         source, follower, *rest = (str(fields[name]).encode().decode() for name in names)
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         return None
     return ImportMarker(source, follower, shards, *rest)
 

@@ -88,7 +88,7 @@ def parse_topology_view(text: str, host: str) -> tuple[TopologyView, list[Cluste
     try:
         lines = parse_nodes(text, host)
         own = myself_line(lines)
-    except (ValueError, StopIteration):
+    except ValueError, StopIteration:
         raise unexpected_reply_error(text) from None
     usable = [
         line

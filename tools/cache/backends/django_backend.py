@@ -7,7 +7,7 @@ import functools
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 from urllib.parse import quote, urlsplit
 
 import anyio.to_thread
@@ -19,7 +19,6 @@ from ..functions.keys import escape_glob
 from .django_lock import DjangoLock
 from .object_store import DEFAULT_TIMEOUT_S, key_namespace, shared_object_store
 
-T = TypeVar("T")
 _SUPPORTED_OPTIONS: Final = ("IGNORE_EXCEPTIONS", "PASSWORD", "SOCKET_TIMEOUT")
 
 
@@ -202,7 +201,7 @@ class DjangoCache(BaseCache):  # type: ignore[misc]
             thread_local=thread_local,
         )
 
-    def _call_with_fallback(self, function: Callable[..., T], *args: object, fallback: T) -> T:
+    def _call_with_fallback[T](self, function: Callable[..., T], *args: object, fallback: T) -> T:
         """Call a function. With IGNORE_EXCEPTIONS, return `fallback` if the server is down."""
         try:
             return function(*args)

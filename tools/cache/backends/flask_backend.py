@@ -17,7 +17,7 @@ class FlaskCache(BaseCache):
     @classmethod
     def factory(
         cls, app: Any, config: dict[str, Any], args: list[Any], kwargs: dict[str, Any]
-    ) -> "FlaskCache":
+    ) -> FlaskCache:
         """Create the backend from the application's configuration. Called by Flask-Caching."""
         given = [name for name in config if name.startswith("CACHE_REDIS_") and config[name]]
         if given and "CACHE_REDIS_URL" not in given:

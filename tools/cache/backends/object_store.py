@@ -219,7 +219,7 @@ class ObjectStore:
         """Delete all objects in this store."""
         self.delete_matching("*")
 
-    def _scan(self, pattern: str) -> AsyncGenerator[list[bytes], None]:
+    def _scan(self, pattern: str) -> AsyncGenerator[list[bytes]]:
         return self._cache_state.store.scan(f"{escape_glob(self._key_prefix)}:{pattern}")
 
     def _key(self, key: str) -> bytes:

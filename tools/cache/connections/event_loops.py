@@ -7,15 +7,13 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import cache
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import anyio
 import trio
 
 from ..errors import LOG
 
-K = TypeVar("K")
-T = TypeVar("T")
 EventLoop = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken
 #: asyncio's default loop on Windows.
 Proactor = BaseProactorEventLoop
@@ -114,7 +112,9 @@ def start_detached_task(function: Callable[[], Coroutine[Any, Any, None]]) -> No
         trio.lowlevel.spawn_system_task(function, context=Context())
 
 
-async def map_concurrently(items: Iterable[K], find: Callable[[K], Awaitable[T]]) -> dict[K, T]:
+async def map_concurrently[K, T](
+    items: Iterable[K], find: Callable[[K], Awaitable[T]]
+) -> dict[K, T]:
     """Call `find` concurrently for each item, and return the results by item.
 
     If any calls fail, raise the first error rather than an exception group.

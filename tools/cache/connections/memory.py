@@ -53,7 +53,7 @@ class MemoryServer:
         self._machine = Machine(config, _NodeLog(), entropy.new_secure_rng(), monotonic_ns, clock)
         self._transports: dict[Session, MemoryTransport] = {}
 
-    def connect(self) -> "MemoryTransport":
+    def connect(self) -> MemoryTransport:
         """Open a connection."""
         with _SERVER_ACCESS_LOCK:
             session = self._machine.connect_client("memory:0", "memory:0")

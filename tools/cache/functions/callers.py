@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from contextvars import Context, ContextVar, copy_context
 from queue import SimpleQueue
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 
 import anyio
 import anyio.to_thread
@@ -24,9 +24,6 @@ from ..connections.event_loops import EventLoop, call_soon_threadsafe, current_l
 from ..errors import CacheError
 from ..storage.shared_result import SharedResult
 from ..storage.transactions import Transaction, django_connections
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 #: In a thread that runs a job: the loop and context of the task that is waiting for the job.
 _WAITING_TASK_CONTEXT: Final = ContextVar[tuple[EventLoop, Context] | None](
@@ -158,7 +155,7 @@ def use_worker_threads() -> Iterator[None]:
         _CURRENT_CALLER.reset(before)
 
 
-def wrap_sync_function(
+def wrap_sync_function[**P, R](
     function: Callable[P, R], *, is_loader: bool = False
 ) -> Callable[P, Awaitable[R]]:
     """Wrap a synchronous function in an async function that runs it in the caller's thread.

@@ -1,7 +1,7 @@
 """Binds cached class methods, so that `Shop.product.invalidate(7)` receives the class.
 
-Since Python 3.13, `classmethod` no longer calls the `__get__` method of the object that it wraps.
-Nor does it pass on `__set_name__`, so the class body needs a separate object that replaces it.
+`classmethod` doesn't call the `__get__` method of the object that it wraps. Nor does it pass on
+`__set_name__`, so the class body needs a separate object that replaces it.
 """
 
 import inspect

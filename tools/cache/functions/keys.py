@@ -10,6 +10,7 @@ import dataclasses
 import inspect
 import re
 import typing
+from annotationlib import Format, get_annotations
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -225,7 +226,7 @@ def _looks_like_other_type(text: str, is_mixed: bool) -> bool:
 
 def declared_type(function: Callable[..., object], name: str) -> typing.Any:
     """Return the annotation of an argument or of "return". Raise NameError if it's undefined."""
-    annotation = getattr(function, "__annotations__", {}).get(name, typing.Any)
+    annotation = get_annotations(function, format=Format.FORWARDREF).get(name, typing.Any)
     return typing.get_type_hints(
         SimpleNamespace(__annotations__={name: annotation}),
         getattr(inspect.unwrap(function), "__globals__", {}),
@@ -238,7 +239,7 @@ class ArgumentBinder:
     """Maps the arguments of a function to their parameter names."""
 
     def __init__(self, function: Callable[..., object]) -> None:
-        self._signature = inspect.signature(function)
+        self._signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
         #: The parameter names and their declared types.
         self.types_by_parameter: dict[str, object] = dict.fromkeys(
             self._signature.parameters, typing.Any

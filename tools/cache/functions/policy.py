@@ -3,7 +3,7 @@
 import math
 from collections.abc import Callable, Iterable
 from difflib import get_close_matches
-from typing import Any, Final, TypedDict, TypeVar
+from typing import Any, Final, TypedDict
 
 from attrs import define, frozen
 
@@ -11,7 +11,6 @@ from ....node.http.metrics import MetricsPage
 from ....node.sources.durations import Duration, duration_to_ms, make_ttl_ms_getter
 from ..storage.outages import ExceptionFilter, exception_matcher, with_builtin_outages
 
-T = TypeVar("T")
 #: The Prometheus metrics, as (attribute of `Stats`, name, description).
 _METRICS: Final = (
     ("local_hits", "local_hits_total", "Calls served from the in-process cache"),
@@ -136,7 +135,7 @@ def make_policy(
     )
 
 
-def require_ttl(ttl: T | None) -> T:
+def require_ttl[T](ttl: T | None) -> T:
     """Return a TTL. Raise TypeError if it's None, which means "forever" in other libraries."""
     if ttl is None:
         raise TypeError(

@@ -67,7 +67,7 @@ def usable_value(entry: Entry, tag_generations: Mapping[str, Reply], codec: Code
             return UNUSABLE
     try:
         return ABSENT if entry.kind is EntryKind.ABSENT else codec.decode(entry.body.payload)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         # The value was stored by another program, or by a version that used a different type.
         return UNUSABLE
 

@@ -7,7 +7,7 @@ once. It runs on the server side, and only runs in this process if the nodes don
 import typing
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 
 import anyio.to_thread
 
@@ -15,14 +15,11 @@ from ....node.sources.declaring import SourceFunction
 from ..errors import LoadFailedError, ServerError, UnavailableError
 from ..storage.cache_state import CacheState
 
-P = ParamSpec("P")
-R = TypeVar("R")
-
 #: Use a dedicated connection, because a reply that waits for a load delays all later replies.
 _SOURCE_READ_LINK_NAME: Final = "sources"
 
 
-def make_source_reader(
+def make_source_reader[**P, R](
     opened: CacheState, source: SourceFunction[P, Awaitable[R]] | SourceFunction[P, R]
 ) -> Callable[P, Awaitable[R]]:
     """Return an async function that reads the keys of a source."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import anyio
 import anyio.lowlevel
@@ -12,7 +12,6 @@ from ..errors import CacheError
 from .entries import ABSENT
 from .shared_result import SharedResult
 
-T = TypeVar("T")
 #: How long a batch waits for more loads, and how many times it waits while more are expected.
 _BATCH_WAIT_S: Final = 0.005
 _BATCH_WAIT_ROUNDS_MAX: Final = 20
@@ -36,7 +35,7 @@ class LoadBatcher:
         #: Arguments that are being looked up in the cache and may still join the batch.
         self._arguments_being_looked_up: set[object] = set()
 
-    async def look_up_while_batch_waits(
+    async def look_up_while_batch_waits[T](
         self, argument: object, find: Callable[[object], Awaitable[T]]
     ) -> T:
         """Call `find(argument)`, making the current batch wait in case the value must be loaded."""
@@ -75,7 +74,7 @@ class LoadBatcher:
         return await self._load_many([*batch.arguments])
 
 
-class RequestCoalescer(Generic[T]):
+class RequestCoalescer[T]:
     """Coalesces concurrent requests for the same key into a single call.
 
     Callers can only join before the call starts, so no result is older than its request.

@@ -6,15 +6,13 @@ deadlock: pages that need the menu could hold all the permits, leaving none to l
 
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 import anyio
 from attrs import define, field, frozen
 
 from ....node.platforms.clocks import monotonic
 from ..errors import LoaderPausedError, LoadTimeoutError
-
-R = TypeVar("R")
 
 
 @frozen
@@ -130,7 +128,7 @@ class LoadLimiter:
         await limit.acquire(self._semaphore)
         self._semaphore.release()
 
-    async def call(self, function: Callable[[], Awaitable[R]]) -> R:
+    async def call[R](self, function: Callable[[], Awaitable[R]]) -> R:
         """Call a loader; raises LoaderPausedError if it has failed too often."""
         await WaitLimit("`max_concurrent_loads`", self._timeout_s).acquire(self._semaphore)
         permit = _Permit(self._semaphore)

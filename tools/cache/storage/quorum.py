@@ -20,7 +20,7 @@ class ReplicationPosition:
     previous_replication_id: str
     offset: int
 
-    def is_up_to_date_with(self, other: "ReplicationPosition") -> bool:
+    def is_up_to_date_with(self, other: ReplicationPosition) -> bool:
         """Return whether this node is at least as up to date as the other."""
         if self.replication_id == other.replication_id:
             return self.offset >= other.offset

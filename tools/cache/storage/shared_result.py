@@ -2,16 +2,14 @@
 
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 import anyio
 from attrs import define, field
 
-T = TypeVar("T")
-
 
 @define(eq=False)
-class SharedResult(Generic[T]):
+class SharedResult[T]:
     """A result or an exception, available once `done` is set."""
 
     done: anyio.Event = field(factory=anyio.Event)

@@ -12,7 +12,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import anyio
 import msgspec
@@ -28,7 +28,6 @@ from .shared_result import SharedResult
 from .store import Store, new_token
 from .transactions import Transaction
 
-T = TypeVar("T")
 #: The number of renewals per lease period.
 _RENEWALS_PER_LEASE: Final = 4
 #: Servers reject a TTL of 0.
@@ -52,7 +51,7 @@ class LoadedValue:
     tags: Sequence[str]
 
 
-class CallerQueue(Generic[T]):
+class CallerQueue[T]:
     """The callers in one event loop that have missed the same key."""
 
     def __init__(self) -> None:
@@ -91,7 +90,9 @@ class OutageFailures:
         failures = self._by_key.get(key)
         return failures if failures and monotonic() < failures.expires_at else _KeyFailures()
 
-    async def record(self, key: bytes, load: Callable[[], Awaitable[T]], requested_at: float) -> T:
+    async def record[T](
+        self, key: bytes, load: Callable[[], Awaitable[T]], requested_at: float
+    ) -> T:
         """Call `load`, and count its outcome."""
         started_at = monotonic()
         try:
@@ -131,7 +132,7 @@ async def try_acquire_lease(
     lease, commands = leases.acquire_commands(key, entry, token, is_refresh=is_refresh)
     try:
         reply = await store.call(key, *commands)
-    except (UnavailableError, anyio.get_cancelled_exc_class()):
+    except UnavailableError, anyio.get_cancelled_exc_class():
         # The server may still grant the lease.
         cache_state.start_background_task(partial(_release_after_recovery, store, lease))
         raise

@@ -19,7 +19,7 @@ class Finding:
     at_ms: float | None = None
 
     @classmethod
-    def violation(cls, checker: str, text: str, at_ms: float | None = None) -> "Finding":
+    def violation(cls, checker: str, text: str, at_ms: float | None = None) -> Finding:
         """Return a finding that violates a guarantee of the plan."""
         return cls(checker, is_violation=True, text=text, at_ms=at_ms)
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from time import sleep
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from clustrio.node.platforms import children
 from clustrio.tools.common.wire import LocalConnection
@@ -21,7 +21,6 @@ from clustrio.tools.local.server_process import ServerProcess, StartError
 from .results import Sample
 from .workloads import KEY_COUNT, Workload
 
-T = TypeVar("T")
 BenchmarkStats = dict[str, float]
 _FILL_BATCH_SIZE: Final = 1000
 #: Accounting for memory is part of the cost of a write, so the servers have a limit.
@@ -168,7 +167,7 @@ def sample_workload(
             yield Sample(name, {"cpu_us": stats["cpu_us"], "requests_per_s": stats["throughput"]})
 
 
-def sample_alternately(
+def sample_alternately[T](
     subjects: Mapping[str, T], measure: Callable[[T], Mapping[str, float]], rounds: int
 ) -> list[Sample]:
     """Measure each subject in turn, so that changes in the machine's speed affect all of them."""

@@ -7,6 +7,7 @@ three-node cluster, which forwards requests to the others, or with `--single` to
 
 import argparse
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -16,8 +17,6 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-
-from clustrio.tools.common.archives import extract_tar
 
 from .exclusions import Exclusions, read_exclusions
 from .serving import PRIMARY_COUNT, TIMEOUT_S, running_server
@@ -80,7 +79,7 @@ def _download_source(directory: str) -> Path:
     pip = (sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--no-binary=redis")
     subprocess.run([*pip, f"--dest={directory}", f"redis=={metadata.version('redis')}"], check=True)
     (archive,) = Path(directory).glob("redis-*.tar.gz")
-    extract_tar(archive, Path(directory))
+    shutil.unpack_archive(archive, Path(directory))
     return archive.with_name(archive.name.removesuffix(".tar.gz"))
 
 

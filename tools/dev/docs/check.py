@@ -13,7 +13,7 @@ from ..browser import Browser, ColorScheme, serve_directory
 from .simulator.build import fetch_npm_package
 
 #: The accessibility checker.
-AXE_PACKAGE: Final = "axe-core@4.14.1"
+AXE_PACKAGE: Final = "axe-core@4.14.2"
 #: A phone and a desktop.
 _VIEWPORT_SIZES: Final = ((390, 844), (1440, 900))
 #: Maps `prefers-color-scheme` values to the theme's scheme names.

@@ -1,7 +1,5 @@
 """Generates `cluster.conf.example` from the declared directives."""
 
-from __future__ import annotations
-
 import sys
 import textwrap
 from collections.abc import Iterator

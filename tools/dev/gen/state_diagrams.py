@@ -16,14 +16,11 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from .. import REPOSITORY_ROOT
 from ..check.sources import project_files
 from . import replace_between_markers, write_or_check
-
-_State = TypeVar("_State", bound=Enum)
-_Event = TypeVar("_Event", bound=Enum)
 
 _MARKER_PATTERN: Final = re.compile(r"<!-- ([\w.]+): drawn by tools/dev/gen/state_diagrams\.py -->")
 #: A state's vertical line, and the gap before the next one.
@@ -31,7 +28,7 @@ _LANE: Final = "|     "
 _LEGEND: Final = "Each event leads from any state marked o to the state at its arrowhead."
 
 
-def draw(table: Mapping[_State, Mapping[_Event, _State]]) -> str:
+def draw[State: Enum, Event: Enum](table: Mapping[State, Mapping[Event, State]]) -> str:
     """Return a diagram with a vertical line for each state, and an arrow for each event."""
     rows = table.values()
     states = _in_declaration_order([*table, *(state for row in rows for state in row.values())])
@@ -46,7 +43,7 @@ def draw(table: Mapping[_State, Mapping[_Event, _State]]) -> str:
     return "\n".join(lines)
 
 
-def _in_declaration_order(members: Iterable[_State]) -> list[_State]:
+def _in_declaration_order[State: Enum](members: Iterable[State]) -> list[State]:
     used = set(members)
     return [member for enum in {type(each) for each in used} for member in enum if member in used]
 

@@ -21,10 +21,6 @@ _DIRECTORY: Final = Path(__file__).resolve().parent
 PYTHON_VERSIONS: Final[list[str]] = re.findall(
     r"Python :: (3\.\d+)", (_DIRECTORY.parents[2] / "pyproject.toml").read_text(encoding="utf-8")
 )
-#: Because of these, a Python version needs a compiler. The Makefile and install.md say so.
-REQUIRED_WITHOUT_WHEEL: Final[Mapping[str, tuple[str, ...]]] = {"3.15": ("lupa",)}
-#: A single slow test installs this client.
-_OTHERS_WITHOUT_WHEEL: Final[Mapping[str, tuple[str, ...]]] = {"3.15": ("valkey-glide",)}
 _PLATFORMS: Final = [
     *(f"manylinux{legacy}_x86_64" for legacy in (1, 2010, 2014)),
     *(f"manylinux_2_{glibc}_x86_64" for glibc in range(5, 35)),
@@ -57,12 +53,9 @@ def main() -> int:
         f"{name} has no wheel for Python {version}"
         for version in PYTHON_VERSIONS
         for name in packages_without_wheel(packages, version)
-        if name not in REQUIRED_WITHOUT_WHEEL.get(version, ())
-        and name not in _OTHERS_WITHOUT_WHEEL.get(version, ())
     ]
     if errors:
-        hint = f"lock another version, add a marker, or name the exception in {sys.argv[0]}"
-        print(*errors, hint, sep="\n")
+        print(*errors, "lock another version, or add a marker", sep="\n")
     return 1 if errors else 0
 
 

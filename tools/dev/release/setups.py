@@ -15,10 +15,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from clustrio.tools.common.archives import extract_tar
-
 from .. import REPOSITORY_ROOT
-from ..locks.check_wheels import PYTHON_VERSIONS, REQUIRED_WITHOUT_WHEEL
+from ..locks.check_wheels import PYTHON_VERSIONS
 from .building import install_python, run_command
 
 _SETUPS: Final = {
@@ -43,7 +41,7 @@ class Newcomer:
     def __init__(self, home: Path, archive: Path, python: Path, *, has_compiler: bool) -> None:
         self._clone = home / "clustrio"
         programs = home / "bin"
-        extract_tar(archive, self._clone)
+        shutil.unpack_archive(archive, self._clone)
         programs.mkdir()
         for program in Path("/usr/bin").iterdir():
             if has_compiler or not _DEVELOPER_PROGRAM_PATTERN.search(program.name):
@@ -57,7 +55,7 @@ class Newcomer:
         if self._user_id:
             run_command(["chown", "-R", "--no-dereference", str(self._user_id), home], home)
 
-    def run(self, command: str, *, prints: str = "", exit_code: int = 0) -> None:
+    def run(self, command: str, *, prints: str = "") -> None:
         """Run a shell command in the copy. Raise SetupError if its result isn't as expected."""
         started_s = time.monotonic()
         done = subprocess.run(
@@ -73,9 +71,9 @@ class Newcomer:
             text=True,
             check=False,
         )
-        if done.returncode != exit_code or prints not in done.stdout:
+        if done.returncode or prints not in done.stdout:
             raise SetupError(
-                f"{done.stdout}\n`{command}` exited with {done.returncode}; expected {exit_code} "
+                f"{done.stdout}\n`{command}` exited with {done.returncode}; expected 0 "
                 f"and the output {prints!r}"
             )
         last_line = re.findall(r"^(?!make\b).+", done.stdout, re.MULTILINE)[-1]
@@ -83,13 +81,8 @@ class Newcomer:
 
 
 def follow_readme(newcomer: Newcomer, version: str, *, has_compiler: bool) -> None:
-    """Run the README's commands, or check the error if the setup can't work."""
+    """Run the README's commands."""
     start_cluster = "make up UP_ARGUMENTS=--detach && .venv/bin/clustrio down"
-    if not has_compiler and version in REQUIRED_WITHOUT_WHEEL:
-        error = f"found no wheel for {REQUIRED_WITHOUT_WHEEL[version][0]}"
-        for command in (start_cluster, "make test"):
-            newcomer.run(command, prints=error, exit_code=2)
-        return
     steps = [
         (start_cluster, "6 nodes are ready"),
         ("make test", "on the compiled core" if has_compiler else "slower pure-Python core"),

@@ -16,14 +16,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from clustrio.tools.common.archives import extract_tar
-
 from .. import REPOSITORY_ROOT
 from . import windows
 from .building import ZIG_COMMAND, bdist_wheel, run_command
 from .man_page import write_man_page
 
-#: Maps wheel platform tags to Zig targets, using the oldest versions that Python 3.11 supports.
+#: Maps wheel platform tags to Zig targets, using the oldest versions that Python 3.14 supports.
 PLATFORMS: Final[Mapping[str, str]] = {
     "manylinux_2_17_x86_64": "x86_64-linux-gnu.2.17",
     "manylinux_2_17_aarch64": "aarch64-linux-gnu.2.17",
@@ -52,7 +50,7 @@ def build_sdist(directory: Path, work: Path) -> Path:
     tree = work / "tree"
     packed = work / "tree.tar"
     run_command(["git", "archive", "--output", packed, "HEAD"], REPOSITORY_ROOT)
-    extract_tar(packed, tree)
+    shutil.unpack_archive(packed, tree)
     write_man_page(tree)
     if source_url := os.environ.get("SOURCE_URL"):
         readme = (tree / "README.md").read_text(encoding="utf-8")
@@ -65,7 +63,7 @@ def build_sdist(directory: Path, work: Path) -> Path:
 
 def build_wheels(source: Path, directory: Path, work: Path) -> None:
     """Build a wheel for each platform, and a pure-Python one, from the source distribution."""
-    extract_tar(source, work)
+    shutil.unpack_archive(source, work)
     (tree,) = work.glob("clustrio-*")
     headers = _copy_python_headers(work / "headers")
     first, *others = PLATFORMS

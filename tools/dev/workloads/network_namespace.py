@@ -13,18 +13,16 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, TypeVar
+from typing import Final
 
 from clustrio.node.platforms import children
 from clustrio.tools.local.errors import LocalServerError
-
-T = TypeVar("T")
 
 _IN_NAMESPACE_ENV_VAR: Final = "CLUSTRIO_IN_NETWORK_NAMESPACE"
 _table_numbers: Final = count()
 
 
-def run_in_namespace(function: Callable[[], T]) -> T:
+def run_in_namespace[T](function: Callable[[], T]) -> T:
     """Call a picklable function in a new process that only has its own loopback interface."""
     with TemporaryDirectory() as directory:
         path = Path(directory, "call")

@@ -42,7 +42,7 @@ class FakeServers:
         self._lock = threading.RLock()
 
     @classmethod
-    def of(cls, config: pytest.Config) -> "FakeServers":
+    def of(cls, config: pytest.Config) -> FakeServers:
         """Return the instance of a session, and install it on the first call."""
         if _KEY not in config.stash:
             self = cls(config)

@@ -5,7 +5,7 @@ of randomness of its own. See `messages.py` for the order in which outputs must 
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from ....slots.randomness import RandomGenerator
 from . import failover, failure, hello, info, links, messages, scripts
@@ -17,8 +17,6 @@ MAX_TICK_INTERVAL_MS: Final = 1_000
 #: If a tick is later than this, the process was suspended or starved of CPU and couldn't read
 #: replies.
 _STALL_THRESHOLD_MS: Final = 200
-
-ResultT = TypeVar("ResultT")
 
 
 class SentinelCore:
@@ -65,7 +63,7 @@ class SentinelCore:
             _INPUT_HANDLERS[type(event)](turn, event)
         return self._finish_turn(turn)
 
-    def run_request(
+    def run_request[ResultT](
         self, run: Callable[[SentinelTurn], ResultT], now: int
     ) -> tuple[ResultT, messages.Outputs]:
         """Run a client's request in a turn, and return its result and the outputs."""

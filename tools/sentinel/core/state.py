@@ -115,7 +115,7 @@ class ReconfState(enum.Enum):
 class Replica(DataInstance):
     """A replica, or a former primary that should become a replica."""
 
-    primary: "Primary"
+    primary: Primary
     priority: int = DEFAULT_REPLICA_PRIORITY
     is_announced: bool = True
     primary_host: str = ""
@@ -144,7 +144,7 @@ class Replica(DataInstance):
 class PeerSentinel(Instance):
     """Another sentinel that monitors the same primary."""
 
-    primary: "Primary"
+    primary: Primary
     reports_primary_down: bool = False
     down_query_sent_at: int = -1_000_000
     down_reply_received_at: int = -1_000_000

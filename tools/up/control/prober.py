@@ -192,11 +192,11 @@ class RequestCounters:
     misses: int = 0
     key_count: int = 0
 
-    def __add__(self, other: "RequestCounters") -> "RequestCounters":
-        return RequestCounters(*map(operator.add, astuple(self), astuple(other)))
+    def __add__(self, other: RequestCounters) -> RequestCounters:
+        return RequestCounters(*map(operator.add, astuple(self), astuple(other), strict=True))
 
-    def __sub__(self, other: "RequestCounters") -> "RequestCounters":
-        return RequestCounters(*map(operator.sub, astuple(self), astuple(other)))
+    def __sub__(self, other: RequestCounters) -> RequestCounters:
+        return RequestCounters(*map(operator.sub, astuple(self), astuple(other), strict=True))
 
 
 #: The commands whose replies are parsed by the functions below.

@@ -292,7 +292,7 @@ def _parse_slot_ranges(value: object) -> SlotSet:
         if not isinstance(value, Sequence) or isinstance(value, str):
             raise TypeError
         slots = SlotSet.of_ranges((int(first), int(last)) for first, last in value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         slots = SlotSet()
     if not slots:
         raise HttpError(

@@ -257,7 +257,9 @@ def _are_replies_equivalent(our_reply: Reply, redis_reply: Reply) -> bool:
     if our_reply.type_byte != redis_reply.type_byte:
         return False
     if isinstance(ours, list | tuple) and isinstance(theirs, list | tuple):
-        return len(ours) == len(theirs) and all(map(_are_replies_equivalent, ours, theirs))
+        return len(ours) == len(theirs) and all(
+            map(_are_replies_equivalent, ours, theirs, strict=True)
+        )
     if isinstance(ours, bytes) and isinstance(theirs, bytes) and ours != theirs:
         if our_reply.type_byte == b"-":
             return ours.lower() == theirs.lower()  # Modules know their commands in upper case.

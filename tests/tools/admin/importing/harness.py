@@ -291,7 +291,7 @@ class ImportFollower:
         ):
             self.process = start_command(self._arguments, environment(), (nothing, out, errors))
 
-    def __enter__(self) -> "ImportFollower":
+    def __enter__(self) -> ImportFollower:
         return self
 
     def __exit__(self, *failure: object) -> None:

@@ -179,7 +179,7 @@ if _IS_MATRIX_ENABLED:
         from rq import Queue
         from rq.job import Job
 
-        def worker(deployment: Deployment) -> "subprocess.Popen[bytes]":
+        def worker(deployment: Deployment) -> subprocess.Popen[bytes]:
             options = ["--url", f"redis://{address_of(deployment)}", "-w", "rq.worker.SimpleWorker"]
             return subprocess.Popen([sys.executable, "-m", "rq.cli", "worker", "-q", *options])
 

@@ -140,7 +140,7 @@ def _paint_frames(browser: Browser) -> int:
     return painted - start
 
 
-def _page_cpu_time_s(devtools: "CDPSession") -> float:
+def _page_cpu_time_s(devtools: CDPSession) -> float:
     """Return the page's CPU time, excluding the time spent on this test's commands."""
     metrics = devtools.send("Performance.getMetrics")["metrics"]
     spent = {each["name"]: float(each["value"]) for each in metrics}

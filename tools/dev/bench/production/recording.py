@@ -51,7 +51,7 @@ class FailedPrimary:
         return is_own_write and allowed_loss(failure, 1000 * write.answered_s) is not None
 
 
-def _float_array() -> "array[float]":
+def _float_array() -> array[float]:
     return array("f")
 
 
@@ -65,7 +65,7 @@ class Recording:
     """The outcomes of a client's requests."""
 
     #: These two are indexed by the second in which a request was due.
-    latencies_s: defaultdict[int, "array[float]"] = Factory(lambda: defaultdict(_float_array))
+    latencies_s: defaultdict[int, array[float]] = Factory(lambda: defaultdict(_float_array))
     errors: defaultdict[int, Counter[str]] = Factory(lambda: defaultdict(Counter))
     #: The successful requests, by the second in which they were answered.
     answered: Counter[int] = Factory(Counter)
@@ -73,7 +73,7 @@ class Recording:
     #: The latest acknowledged write of each key, by the key's number.
     writes: dict[int, AcknowledgedWrite] = Factory(dict)
     #: How late the load generator itself was for each request, by second.
-    lags_s: defaultdict[int, "array[float]"] = Factory(lambda: defaultdict(_float_array))
+    lags_s: defaultdict[int, array[float]] = Factory(lambda: defaultdict(_float_array))
     #: The intervals of downtime, as the last step for each first step.
     _outages: dict[int, int] = Factory(dict)
 

@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from math import ceil
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import frozen
 
@@ -23,8 +23,6 @@ from .generator import GeneratorProcess, Traffic
 from .observers import monitor_resources, run_application
 from .operations import EVENTS, REPLICA_COUNT, SHARD_COUNT, Operator
 from .recording import WRONG_REPLY, Recording, p99_ms
-
-T = TypeVar("T")
 
 _READS_PER_WRITE: Final = 10
 #: The replicas catch up after this many keys, so that their buffers don't add to the peak memory.
@@ -54,7 +52,7 @@ class Scale:
         return Traffic(key_count, self.writes_per_s, _READS_PER_WRITE)
 
 
-def _in_thread(function: Callable[[], T]) -> Future[T]:
+def _in_thread[T](function: Callable[[], T]) -> Future[T]:
     """Call a function in a daemon thread, so that a client that keeps retrying can't block exit."""
     future = Future[T]()
 

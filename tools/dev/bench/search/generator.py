@@ -46,7 +46,7 @@ class Row:
         """The name of the case in the results."""
         return f"{self.kind}: {self.label}"
 
-    def pipelined(self) -> "Row":
+    def pipelined(self) -> Row:
         """Return the same row with pipelines of 16."""
         return evolve(self, repetitions=320, pipeline_depth=16)
 

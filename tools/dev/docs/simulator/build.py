@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from clustrio.node.platforms import shell
-from clustrio.tools.common.archives import extract_tar
 from clustrio.tools.local.errors import LocalServerError
 
 from .session import Replay
@@ -175,7 +174,7 @@ def fetch_npm_package(name: str, directory: Path) -> Path:
     )
     if packed.returncode:
         raise LocalServerError(f"npm could not fetch {name}: {packed.stderr.strip()}")
-    extract_tar(directory / packed.stdout.split()[-1], directory)
+    shutil.unpack_archive(directory / packed.stdout.split()[-1], directory)
     return directory / "package"
 
 

@@ -5,7 +5,7 @@ socket, and `Task` resumes it in virtual time.
 """
 
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import hiredis
 
@@ -43,7 +43,7 @@ class NoReplyError(Exception):
     """
 
 
-class Task(Generic[T]):
+class Task[T]:
     """Runs an operation in the background."""
 
     result: T

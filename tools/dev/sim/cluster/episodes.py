@@ -8,7 +8,7 @@ operation must succeed and lose nothing, and writes must resume after a single l
 from collections.abc import Callable, Mapping
 from functools import partial
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from clustrio.node.cluster.replicas import is_replication_link_of
 from clustrio.node.protocol_events import PersistenceStep
@@ -30,11 +30,9 @@ from .system.world import FirewallAction
 from .triggers import RISKY_MIGRATION_EVENT_NAMES, FaultTriggers
 from .unhealthy_returns import UnhealthyReturns
 
-F = TypeVar("F", bound=Callable[..., None])
-
 #: For each episode: its method, its weight, and whether it needs a healthy cluster.
 _EPISODE_REGISTRY: Final[
-    dict[str, tuple[Callable[["FaultEpisodeRunner", str, Node], None], float, bool]]
+    dict[str, tuple[Callable[[FaultEpisodeRunner, str, Node], None], float, bool]]
 ] = {}
 #: The weight of an episode with one or two random faults.
 _RANDOM_FAULTS_WEIGHT: Final = 9
@@ -52,7 +50,9 @@ _INDIVISIBLE_EPISODES: Final = (
 )
 
 
-def _register_episode(weight: float, *, needs_healthy_cluster: bool = False) -> Callable[[F], F]:
+def _register_episode[F: Callable[..., None]](
+    weight: float, *, needs_healthy_cluster: bool = False
+) -> Callable[[F], F]:
     """Declare an episode. The first line of its docstring appears in `--help`."""
 
     def declare(method: F) -> F:

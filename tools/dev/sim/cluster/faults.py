@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from clustrio.node.protocol_events import MigrationStepped, ProtocolEvent
 
@@ -23,8 +23,6 @@ from .swarm import ClusterKind, Settings
 from .system.disk import Disk
 from .system.world import FirewallAction, Process
 
-F = TypeVar("F", bound=Callable[..., None])
-
 _FAULT_METHODS: Final[dict[str, Callable[..., None]]] = {}
 #: The faults that affect two nodes, and take the second one as another argument.
 _LINK_FAULTS: Final[set[str]] = set()
@@ -36,13 +34,13 @@ _QUEUE_GROWTH_STEPS: Final = 10
 _ANNOTATION_NUMBER_PATTERN: Final = re.compile(rb"#(?:WRITES|OFFSET:\w+|HISTORY:\w*):(\d+)")
 
 
-def _register_fault(method: F) -> F:
+def _register_fault[F: Callable[..., None]](method: F) -> F:
     """Declare a kind of fault. The first line of its docstring appears in `--help`."""
     _FAULT_METHODS[method.__name__.replace("_", "-")] = method
     return method
 
 
-def _register_link_fault(method: F) -> F:
+def _register_link_fault[F: Callable[..., None]](method: F) -> F:
     _LINK_FAULTS.add(method.__name__.replace("_", "-"))
     return _register_fault(method)
 

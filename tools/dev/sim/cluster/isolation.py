@@ -13,7 +13,6 @@ from collections.abc import Callable
 from functools import cache, partial
 from importlib import import_module
 from random import Random
-from typing import TypeVar
 
 from clustrio.node import runtime
 from clustrio.node.cluster_mode import preload_cluster_code
@@ -31,8 +30,6 @@ from .platforms import clocks
 from .platforms.switch import public_callable_names, real_platform_modules, switch_to_simulation
 from .system.trio_process import patch_trio
 from .system.world import ProcessKilled
-
-T = TypeVar("T")
 
 
 class ChildFailedError(Exception):
@@ -62,7 +59,7 @@ def _install_simulated_system() -> None:
     gc.disable()
 
 
-def run_in_simulated_child(function: Callable[[], T]) -> T:
+def run_in_simulated_child[T](function: Callable[[], T]) -> T:
     """Call a function in a child process on the simulated system, and return its result.
 
     The result must be picklable. Raises ChildFailedError if the function raises an exception.
@@ -82,5 +79,5 @@ def _call_and_pickle_result(function: Callable[[], object]) -> bytes:
     try:
         _install_simulated_system()
         return pickle.dumps((function(), ""))
-    except (Exception, ProcessKilled):
+    except Exception, ProcessKilled:
         return pickle.dumps((None, traceback.format_exc()))

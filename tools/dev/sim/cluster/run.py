@@ -67,7 +67,7 @@ class RunOutcome(SimulationOutcome):
     loss_counts: Counter[str] = Factory(Counter)
     fault_counts: Counter[str] = Factory(Counter)
     #: The outcome of each fork, by name.
-    forks: dict[str, "RunOutcome"] = Factory(dict)
+    forks: dict[str, RunOutcome] = Factory(dict)
 
 
 class Run(Cluster):

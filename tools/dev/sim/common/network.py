@@ -46,7 +46,7 @@ class Peer:
     #: Events that arrived while the process was paused.
     events_queued_while_paused: list[inputs.Input] = field(factory=list, init=False)
     next_inbound_link_id: inputs.LinkId = field(default=-1, init=False)
-    pipes: dict[inputs.LinkId, "Pipe"] = field(factory=dict, init=False)
+    pipes: dict[inputs.LinkId, Pipe] = field(factory=dict, init=False)
     #: Messages queued on connections that aren't established yet.
     queued_while_connecting: dict[inputs.LinkId, list[Any]] = field(factory=dict, init=False)
 

@@ -8,13 +8,11 @@ from argparse import ArgumentParser, ArgumentTypeError
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from multiprocessing import Pool
-from typing import Final, TypeVar
+from typing import Final
 
 from attrs import frozen
 
 from .verdict import SimulationOutcome, Verdict
-
-T = TypeVar("T", bound=SimulationOutcome)
 
 #: Seeds that are longer than this or contain letters, such as commit hashes, are hashed.
 #: A hash has up to ten digits, and must stay the same when it's passed back for a replay.
@@ -75,7 +73,7 @@ def parse_seed(text: str) -> int:
     return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=4).digest(), "big")
 
 
-def _iter_outcomes(
+def _iter_outcomes[T: SimulationOutcome](
     run_job: Callable[[SimulationJob], T], jobs: list[SimulationJob], process_count: int
 ) -> Iterator[T]:
     if process_count == 1:
@@ -85,7 +83,7 @@ def _iter_outcomes(
         yield from pool.imap(run_job, jobs, chunksize=1)
 
 
-def run_jobs(
+def run_jobs[T: SimulationOutcome](
     run_job: Callable[[SimulationJob], T],
     jobs: list[SimulationJob],
     process_count: int,

@@ -34,7 +34,7 @@ class _SlotMigration:
         values = tuple((key, source.data.values.get(key, ())) for key in keys)
         self.imported_keys_log_entry = ImportedKeys(self.import_id, values)
 
-    def schedule_step(self, action: "str") -> None:
+    def schedule_step(self, action: str) -> None:
         """Schedule the method named `action` after one message delay."""
         self.world.queue.push(self.world.queue.now + MESSAGE_DELAY_MS, self._run_step, action, None)
 

@@ -93,22 +93,22 @@ class World(Protocol):
     queue: EventQueue
     network: Network
 
-    def nodes_of(self, shard_id: str) -> "Iterable[Node]":
+    def nodes_of(self, shard_id: str) -> Iterable[Node]:
         """Return the nodes that may hold a shard's data."""
 
-    def node(self, name: str) -> "Node":
+    def node(self, name: str) -> Node:
         """Return the node with the given name."""
 
-    def on_event(self, node: "Node", event: Event) -> None:
+    def on_event(self, node: Node, event: Event) -> None:
         """Handle an event that a member emitted."""
 
-    def on_log_appended(self, node: "Node", start_offset: int) -> None:
+    def on_log_appended(self, node: Node, start_offset: int) -> None:
         """Handle entries that were appended to a node's log, starting at `start_offset`."""
 
-    def on_commit(self, node: "Node") -> None:
+    def on_commit(self, node: Node) -> None:
         """Handle a possible advance of a primary's commit offset."""
 
-    def on_reply(self, node: "Node", answer: ClientReply) -> None:
+    def on_reply(self, node: Node, answer: ClientReply) -> None:
         """Deliver a reply. A value of None means that the request was rejected."""
 
     def close_clients(self, clients: set[int]) -> None:
@@ -379,14 +379,14 @@ class Node(Peer):
     def _send_on_link(self, link_id: LinkId, envelope: Envelope) -> None:
         self.world.network.send(self, link_id, envelope)
 
-    def _connect(self, node: "Node", envelope: Envelope) -> LinkId:
+    def _connect(self, node: Node, envelope: Envelope) -> LinkId:
         link_id = self.next_link_id
         self.next_link_id = self.next_link_id + 1
         self.world.network.connect(self, link_id, node.ip)
         self._send_on_link(link_id, envelope)
         return link_id
 
-    def _send_on_bus(self, node: "Node", envelope: Envelope) -> None:
+    def _send_on_bus(self, node: Node, envelope: Envelope) -> None:
         """Send a message on the cluster bus, connecting to the node first if necessary."""
         link_id, since = self.bus_links.get(node.name, (0, 0))
         is_lost = link_id not in self.pipes and link_id not in self.queued_while_connecting

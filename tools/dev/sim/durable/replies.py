@@ -17,14 +17,12 @@ clocks.
 
 from collections.abc import Iterable
 from heapq import heappop, heappush
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from attrs import Factory, define
 
 #: A hash collision causes a short unnecessary wait, never a wrong reply.
 LAST_WRITES_TABLE_SIZE: Final = 65_536
-
-Reply = TypeVar("Reply")
 
 
 @define(eq=False)
@@ -52,7 +50,7 @@ def required_commit_offset(writes: LastWriteOffsets, key_hashes: Iterable[int]) 
 
 
 @define(eq=False)
-class HeldReplies(Generic[Reply]):
+class HeldReplies[Reply]:
     """The replies that a primary holds, for all its connections."""
 
     #: (connection, offset, reply) for each reply of the current pass.

@@ -51,7 +51,7 @@ class Dataset:
         self.previous_history_id = self.history_id
         self.history_id = history
 
-    def can_partial_sync(self, primary: "Dataset") -> bool:
+    def can_partial_sync(self, primary: Dataset) -> bool:
         """Return whether this log is a prefix of the primary's log."""
         if self.start_offset != primary.start_offset or self.offset > primary.offset:
             return False
@@ -62,7 +62,7 @@ class Dataset:
             and self.offset <= primary.previous_history_end
         )
 
-    def replicate_from(self, primary: "Dataset", until: int) -> None:
+    def replicate_from(self, primary: Dataset, until: int) -> None:
         """Replicate the primary's log up to time `until`."""
         for entry in primary.log[len(self.log) :]:
             if entry.at_ms > until:
@@ -73,7 +73,7 @@ class Dataset:
             self.previous_history_id = primary.previous_history_id
             self.previous_history_end = primary.previous_history_end
 
-    def copy_for_full_sync(self) -> "Dataset":
+    def copy_for_full_sync(self) -> Dataset:
         """Return a copy of the dataset, as for a full sync."""
         return Dataset(
             self.history_id,

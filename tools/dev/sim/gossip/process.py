@@ -78,16 +78,16 @@ class Environment(Protocol):
     def network(self) -> Network:
         """The network that connects the processes."""
 
-    def before_step(self, process: "Process", event: Input) -> None:
+    def before_step(self, process: Process, event: Input) -> None:
         """Called before the core processes an input."""
 
-    def after_step(self, process: "Process", event: Input) -> None:
+    def after_step(self, process: Process, event: Input) -> None:
         """Called after the core processes an input, before its outputs are applied."""
 
-    def after_tick(self, process: "Process") -> None:
+    def after_tick(self, process: Process) -> None:
         """Called after a tick or a command, before its outputs are applied."""
 
-    def on_outputs(self, process: "Process", outputs: Outputs) -> None:
+    def on_outputs(self, process: Process, outputs: Outputs) -> None:
         """Called after nodes.conf is written, before the other outputs are applied."""
 
 

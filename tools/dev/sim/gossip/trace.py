@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 NODE_ID_LENGTH: Final = 40
 
 
-def format_trace_line(world: "World", now: int, index: int, event: Event) -> str:
+def format_trace_line(world: World, now: int, index: int, event: Event) -> str:
     """Return the trace line for an event."""
     kind = type(event)
     parts = [f"{now:>8} {world.processes[index].name:<5} {kind.__name__}"]
@@ -26,7 +26,7 @@ def format_trace_line(world: "World", now: int, index: int, event: Event) -> str
     return " ".join(parts)
 
 
-def _format_value(world: "World", value: object) -> str:
+def _format_value(world: World, value: object) -> str:
     match value:
         case enum.Enum():
             return value.name

@@ -29,7 +29,7 @@ _REPLICATION_INTERVAL_MS: Final = 250
 class SimulatedProcess(Peer):
     """A simulated process, identified by its `port`."""
 
-    def __init__(self, world: "SentinelWorld", port: int) -> None:
+    def __init__(self, world: SentinelWorld, port: int) -> None:
         super().__init__(len(world.nodes), str(port), str(port))
         self.world = world
         self.port = port
@@ -42,7 +42,7 @@ class SimulatedProcess(Peer):
 class FakeServer(SimulatedProcess):
     """A Redis server without data: it has a role, an offset, and subscribers."""
 
-    def __init__(self, world: "SentinelWorld", port: int, primary_port: int | None) -> None:
+    def __init__(self, world: SentinelWorld, port: int, primary_port: int | None) -> None:
         super().__init__(world, port)
         self.primary_port = primary_port
         #: The host in its primary's INFO. All hosts with the same port lead to the same server.
@@ -160,7 +160,7 @@ class FakeServer(SimulatedProcess):
 class SentinelProcess(SimulatedProcess):
     """The real sentinel core, with a simulated disk that survives crashes."""
 
-    def __init__(self, world: "SentinelWorld", port: int, quorum: int) -> None:
+    def __init__(self, world: SentinelWorld, port: int, quorum: int) -> None:
         super().__init__(world, port)
         rng = world.rng
         state = SentinelState(my_id=f"{rng.getrandbits(160):040x}", own_port=port)

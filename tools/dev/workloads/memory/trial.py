@@ -35,7 +35,7 @@ class BenchmarkScale:
 class BenchmarkCase:
     name: str
     #: Runs the workload, and returns its metrics by name.
-    measure: Callable[["TrialServer"], Mapping[str, float]]
+    measure: Callable[[TrialServer], Mapping[str, float]]
 
 
 def max_growth_bytes(limit_bytes: int) -> float:
@@ -156,11 +156,11 @@ class TrialServer(ExitStack):
             raise StartError("a snapshot or an AOF rewrite failed")
         return True
 
-    def start_another_server(self) -> "TrialServer":
+    def start_another_server(self) -> TrialServer:
         """Start another server of the same kind."""
         return self.enter_context(TrialServer(self.command, self.scale))
 
-    def replicate_from(self, primary: "TrialServer") -> None:
+    def replicate_from(self, primary: TrialServer) -> None:
         self.call("REPLICAOF", HOST, primary.server.port)
 
     def has_finished_full_sync(self) -> bool:

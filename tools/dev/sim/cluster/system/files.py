@@ -26,7 +26,7 @@ class File:
         self.descriptor = self._process.add_file(self)
 
     @classmethod
-    def open(cls, path: str, flags: int) -> "File":
+    def open(cls, path: str, flags: int) -> File:
         """Open a path, as `os.open` does."""
         disk = calling_process().host.disk
         if flags & os.O_CREAT and (flags & os.O_EXCL or disk.lookup(path) is None):
@@ -91,10 +91,10 @@ class BinaryFileReader(io.BytesIO):
 class FileEventWatcher(Protocol):
     """Waits for events on files."""
 
-    def on_file_change(self, file: "Pollable") -> None:
+    def on_file_change(self, file: Pollable) -> None:
         """Take note that a file may have new events."""
 
-    def on_file_close(self, file: "Pollable") -> None:
+    def on_file_close(self, file: Pollable) -> None:
         """Stop watching a file that is being closed."""
 
 

@@ -138,7 +138,7 @@ class Socket(Pollable):
         self._host.listeners[self._port] = self
         self._backlog = deque()
 
-    def accept(self) -> "Socket":
+    def accept(self) -> Socket:
         if not self._backlog:
             raise os_error(errno.EAGAIN)
         return self._backlog.popleft()
@@ -306,7 +306,7 @@ class Socket(Pollable):
             world.call_at(world.now + self._backoff_s, self._retransmit)
             self._backoff_s *= 2
 
-    def _deliver(self, peer: "Socket") -> None:
+    def _deliver(self, peer: Socket) -> None:
         while self._outbox and self._outbox[0][0] <= self._world.now:
             _, segment = self._outbox.popleft()
             if segment is None:

@@ -204,7 +204,7 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
             trio.lowlevel.wait_writable, self._simulated_socket.send, data
         )
 
-    async def accept(self) -> tuple["_TrioSocket", Address]:
+    async def accept(self) -> tuple[_TrioSocket, Address]:
         accepted = await self._call_when_ready(
             trio.lowlevel.wait_readable, self._simulated_socket.accept
         )

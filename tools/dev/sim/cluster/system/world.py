@@ -104,10 +104,10 @@ class World:
         )
         return extra_s + self.latency_s * (0.5 + self.rng.expovariate(2))
 
-    def on_step(self, process: "Process") -> None:
+    def on_step(self, process: Process) -> None:
         """Override this to inspect a process each time it has run until it would block."""
 
-    def on_exit(self, process: "Process") -> None:
+    def on_exit(self, process: Process) -> None:
         """Override this to inspect a process that has just exited or been killed."""
 
 

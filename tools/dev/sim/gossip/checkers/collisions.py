@@ -17,7 +17,7 @@ class EpochCollisionChecker(Checker):
     name: ClassVar[str] = "collisions"
     event_types: ClassVar[tuple[type, ...]] = (EpochCollision,)
 
-    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+    def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
         if not isinstance(event, EpochCollision) or not event.moves:
             return
         other = process.core.state.nodes[event.node_id]

@@ -81,7 +81,7 @@ class ViewAgreementChecker(Checker):
         return None
 
     @staticmethod
-    def describe_wrong_view(process: "Process", other: "Process") -> str | None:
+    def describe_wrong_view(process: Process, other: Process) -> str | None:
         """Describe what is wrong with the view that `process` has of `other`, or return None."""
         node = process.core.state.nodes.get(other.node_id)
         if node is None:

@@ -17,7 +17,7 @@ class SaveBeforeSendChecker(Checker):
 
     name: ClassVar[str] = "durability"
 
-    def on_outputs(self, process: "Process", outputs: Outputs) -> None:
+    def on_outputs(self, process: Process, outputs: Outputs) -> None:
         """Check the packets, after any write of nodes.conf that the core requested."""
         if not outputs.packets_to_send:
             return

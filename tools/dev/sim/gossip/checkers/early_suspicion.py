@@ -31,12 +31,12 @@ class EarlySuspicionChecker(Checker):
         VotesAsked,
     )
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         #: Nodes that have timed out on at least one other node.
         self.nodes_suspected_after_timeout: set[NodeId] = set()
 
-    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+    def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
         """Check a suspicion or its consequences."""
         state = process.core.state
         match event:
@@ -62,7 +62,7 @@ class EarlySuspicionChecker(Checker):
             case _:
                 pass
 
-    def check_refused_connection(self, process: "Process", subject: "Process") -> None:
+    def check_refused_connection(self, process: Process, subject: Process) -> None:
         """Check that a connection was refused, no link is open, and the settings allow this."""
         state = process.core.state
         description = f"{process.name} suspects {subject.name} early"

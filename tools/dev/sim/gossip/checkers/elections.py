@@ -34,12 +34,12 @@ class ElectionChecker(Checker):
         FailoverNotStarted,
     )
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         #: How each process's last election ended, or None if it was won.
         self.last_election_end_reasons: dict[tuple[int, int], ElectionEndReason | None] = {}
 
-    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+    def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
         boot_key = (process.index, process.boot_count)
         match event:
             case ElectionScheduled():
@@ -58,7 +58,7 @@ class ElectionChecker(Checker):
             case _:
                 pass
 
-    def check_election_rank(self, process: "Process", event: ElectionScheduled) -> None:
+    def check_election_rank(self, process: Process, event: ElectionScheduled) -> None:
         """Check that the replica ranks behind all siblings with more data, with ties
         broken by ID.
         """
@@ -73,7 +73,7 @@ class ElectionChecker(Checker):
         if event.rank < rank:
             self.fail(f"{process.name} has rank {event.rank}; {rank} siblings are before it")
 
-    def on_votes_requested(self, process: "Process") -> None:
+    def on_votes_requested(self, process: Process) -> None:
         """Check that the primary is failing, and that an empty candidate has no sibling
         with data.
         """
@@ -90,7 +90,7 @@ class ElectionChecker(Checker):
             self.fail(f"{process.name} asks for votes without data, though a sibling has some")
 
     @staticmethod
-    def eligible_sibling_replicas(process: "Process") -> list[Node]:
+    def eligible_sibling_replicas(process: Process) -> list[Node]:
         """Return the other replicas of the same primary that the process considers eligible."""
         state = process.core.state
         return [

@@ -18,19 +18,19 @@ class MonotonicEpochChecker(Checker):
 
     name: ClassVar[str] = "epochs"
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self.current_epochs: dict[int, int] = {}
         self.published_epochs: dict[int, int] = {}
         self.saved_config_epochs: dict[int, int] = {}
 
-    def after_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
+    def after_message(self, process: Process, link_id: LinkId, message: Message) -> None:
         self.check_current_epoch(process)
 
-    def on_tick(self, process: "Process") -> None:
+    def on_tick(self, process: Process) -> None:
         self.check_current_epoch(process)
 
-    def check_current_epoch(self, process: "Process") -> None:
+    def check_current_epoch(self, process: Process) -> None:
         """Check that the current epoch hasn't decreased since the previous step of this boot."""
         epoch = process.core.state.current_epoch
         key = process.index * 100_000 + process.boot_count
@@ -39,7 +39,7 @@ class MonotonicEpochChecker(Checker):
             self.fail(f"{process.name} went from epoch {before} back to {epoch}")
         self.current_epochs[key] = epoch
 
-    def on_outputs(self, process: "Process", outputs: Outputs) -> None:
+    def on_outputs(self, process: Process, outputs: Outputs) -> None:
         """Check that a published epoch is never rolled back, even by a restart."""
         epoch = process.core.state.current_epoch
         index = process.index

@@ -24,7 +24,7 @@ class FailureDetectionChecker(Checker):
     name: ClassVar[str] = "failure"
     event_types: ClassVar[tuple[type, ...]] = (NodeSuspected, NodeFailed, NodeRecovered)
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         #: For each suspected node, the observers that flag it and when they started to.
         self.suspected_since_by_node: dict[NodeId, dict[NodeId, int]] = {}
@@ -33,7 +33,7 @@ class FailureDetectionChecker(Checker):
         #: When a node was first marked FAIL since it last recovered on all nodes.
         self.first_marked_fail_at: dict[NodeId, int] = {}
 
-    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+    def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
         """Record that a failure flag was set or cleared."""
         if isinstance(event, NodeRecovered):
             flags = self.suspected_since_by_node.get(event.node_id, {})
@@ -49,7 +49,7 @@ class FailureDetectionChecker(Checker):
             flags = self.suspected_since_by_node.setdefault(event.node_id, {})
             flags.setdefault(process.node_id, self.now)
 
-    def check_failure_quorum(self, process: "Process", subject: NodeId) -> None:
+    def check_failure_quorum(self, process: Process, subject: NodeId) -> None:
         """Check that a majority of the voters flagged the subject recently."""
         state = process.core.state
         flags = self.suspected_since_by_node.get(subject, {})
@@ -70,9 +70,7 @@ class FailureDetectionChecker(Checker):
             self.fail(f"{process.name} finds {name} failed: {count} of {state.quorum} voters agree")
         self.check_fail_marking_delay(process, subject, since)
 
-    def check_fail_marking_delay(
-        self, process: "Process", subject: NodeId, since: list[int]
-    ) -> None:
+    def check_fail_marking_delay(self, process: Process, subject: NodeId, since: list[int]) -> None:
         """Check that a node is marked FAIL as soon as a quorum exists, if the network
         is healthy.
         """
@@ -89,7 +87,7 @@ class FailureDetectionChecker(Checker):
         if waited_ms > FAIL_AFTER_QUORUM_SLACK_MS + 2 * self.world.max_packet_delay_ms:
             self.fail(f"{dead.name} was suspected by a majority for {waited_ms} ms before FAIL")
 
-    def on_tick(self, process: "Process") -> None:
+    def on_tick(self, process: Process) -> None:
         """Check that the process has detected every node that has been down for long enough."""
         if not self.world.down_or_paused_node_indexes or self.now // TICK_MS % CHECK_EVERY_TICKS:
             return
@@ -123,12 +121,12 @@ class FailMessageChecker(Checker):
 
     name: ClassVar[str] = "fail-message"
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         #: Whether each current verdict is a fast one, keyed by (observer, boot count, subject).
         self.is_fast_by_verdict: dict[tuple[NodeId, int, NodeId], bool] = {}
 
-    def on_outputs(self, process: "Process", outputs: Outputs) -> None:
+    def on_outputs(self, process: Process, outputs: Outputs) -> None:
         """Update the verdicts of a process, and check its packets against them."""
         observer = process.node_id, process.boot_count
         for event in outputs.events:
@@ -142,7 +140,7 @@ class FailMessageChecker(Checker):
             if isinstance(send.message, Fail) and send.message.node_id != process.node_id:
                 self.check_fail_message(process, send.message)
 
-    def check_fail_message(self, process: "Process", message: Fail) -> None:
+    def check_fail_message(self, process: Process, message: Fail) -> None:
         """Check that a FAIL claims no more than its sender's verdict."""
         name = self.world.name_of(message.node_id)
         is_fast = self.is_fast_by_verdict.get(

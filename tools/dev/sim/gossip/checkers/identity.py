@@ -16,7 +16,7 @@ class SenderIdentityChecker(Checker):
 
     name: ClassVar[str] = "identity"
 
-    def after_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
+    def after_message(self, process: Process, link_id: LinkId, message: Message) -> None:
         link = process.core.state.links.get(link_id)
         header = message.header
         if link is None or link.node is None or header is None or link.node.in_handshake:

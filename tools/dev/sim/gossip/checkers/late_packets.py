@@ -17,14 +17,14 @@ class LatePacketChecker(Checker):
 
     name: ClassVar[str] = "late"
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         #: The epoch of each sender, keyed by (receiver, boot).
         self.highest_epochs_seen: dict[tuple[int, int], dict[NodeId, int]] = {}
         #: The receiver's view of the sender's primary and slots before a delayed packet.
         self.sender_role_before_packet: tuple[NodeId | None, int] | None = None
 
-    def before_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
+    def before_message(self, process: Process, link_id: LinkId, message: Message) -> None:
         """Save the sender's role and slots if the packet is outdated."""
         self.sender_role_before_packet = None
         header = message.header
@@ -37,7 +37,7 @@ class LatePacketChecker(Checker):
         if node is not None and link_id in process.core.state.links:
             self.sender_role_before_packet = (node.replica_of, node.slot_mask)
 
-    def after_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
+    def after_message(self, process: Process, link_id: LinkId, message: Message) -> None:
         """Check that an outdated packet didn't change the sender's role or slots."""
         header = message.header
         if header is None or not isinstance(message, Heartbeat):

@@ -41,7 +41,7 @@ class LostWriteChecker(Checker):
         ConfigEpochTaken,
     )
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         #: When each node was last promoted.
         self.promoted_at: dict[int, int] = {}
@@ -52,7 +52,7 @@ class LostWriteChecker(Checker):
         #: When the manual failover of each of those replicas ended.
         self.manual_failover_ended_at: dict[int, int] = {}
 
-    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+    def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
         """Track manual failovers, promotions, and ownership changes that bypass an election."""
         if isinstance(event, OffsetReached):
             self.caught_up_failover_replicas.add(process.index)
@@ -79,7 +79,7 @@ class LostWriteChecker(Checker):
         window_ms = 2 * self.world.options.election_timeout_ms + 1_000
         self.unelected_owner_windows.append((since - window_ms, self.now + window_ms, mask))
 
-    def on_promotion(self, process: "Process", former_id: NodeId | None) -> None:
+    def on_promotion(self, process: Process, former_id: NodeId | None) -> None:
         """Excuse the writes that the new primary is missing, unless the failover must be lossless.
 
         This is called before the role change is applied, so both datasets are still unchanged.
@@ -102,7 +102,7 @@ class LostWriteChecker(Checker):
                     )
                 write.permitted_loss_reason = f"not replicated when {process.name} was promoted"
 
-    def on_write(self, write: "AcknowledgedWrite") -> None:
+    def on_write(self, write: AcknowledgedWrite) -> None:
         """Excuse the write if it was acknowledged by a node that had been replaced."""
         process = self.world.processes[write.node_index]
         if not process.myself.slot_mask >> write.slot & 1:

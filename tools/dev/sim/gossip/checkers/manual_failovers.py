@@ -19,11 +19,11 @@ class ManualFailoverChecker(Checker):
     name: ClassVar[str] = "manual"
     event_types: ClassVar[tuple[type, ...]] = (ManualFailoverStarted, ManualFailoverEnded)
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self.replica_by_paused_primary: dict[tuple[int, int], NodeId] = {}
 
-    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+    def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
         """Record the start or end of a manual failover."""
         boot_key = (process.index, process.boot_count)
         if isinstance(event, ManualFailoverEnded):
@@ -35,7 +35,7 @@ class ManualFailoverChecker(Checker):
                 self.fail(f"{process.name} holds its clients for {first} and {second} at once")
             self.replica_by_paused_primary[boot_key] = event.replica
 
-    def on_outputs(self, process: "Process", outputs: Outputs) -> None:
+    def on_outputs(self, process: Process, outputs: Outputs) -> None:
         """Check that the PAUSED flag is only sent to the replica that requested the failover."""
         requester = self.replica_by_paused_primary.get((process.index, process.boot_count))
         if requester is None:

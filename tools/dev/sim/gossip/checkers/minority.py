@@ -23,7 +23,7 @@ class MinorityPrimaryChecker(Checker):
     name: ClassVar[str] = "minority"
     event_types: ClassVar[tuple[type, ...]] = (HealthChanged, VotesAsked, ElectionWon)
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self.in_minority_since: dict[int, int] = {}
         self.last_voters_by_node: dict[int, tuple[NodeId, ...]] = {}
@@ -35,7 +35,7 @@ class MinorityPrimaryChecker(Checker):
         #: (epoch, slots) for each of the other elections that was won.
         self.won_automatic_elections: list[tuple[int, int]] = []
 
-    def on_tick(self, process: "Process") -> None:
+    def on_tick(self, process: Process) -> None:
         """Record whether the node is in a minority."""
         state = process.core.state
         if not state.is_ok and not state.reaches_majority:
@@ -50,7 +50,7 @@ class MinorityPrimaryChecker(Checker):
             self.in_minority_since[process.index] = self.now
         self.in_minority_since.setdefault(process.index, self.now)
 
-    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+    def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
         """Record that a node resumed serving or that a replica was elected."""
         if isinstance(event, VotesAsked):
             if process.core.state.manual_failover is not None:
@@ -69,7 +69,7 @@ class MinorityPrimaryChecker(Checker):
                 self.rejoin_delay_ends_at[key] = self.minority_detected_at[key] + delay_ms
                 self.check_early_rejoin(process)
 
-    def check_early_rejoin(self, process: "Process") -> None:
+    def check_early_rejoin(self, process: Process) -> None:
         """Check that a node that skipped the rejoin delay hasn't been replaced."""
         until = self.rejoin_delay_ends_at.get((process.index, process.boot_count), 0)
         myself = process.myself
@@ -80,7 +80,7 @@ class MinorityPrimaryChecker(Checker):
                 early_ms = until - self.now
                 self.fail(f"{process.name} serves {early_ms} ms too early: epoch {epoch} was won")
 
-    def on_write(self, write: "AcknowledgedWrite") -> None:
+    def on_write(self, write: AcknowledgedWrite) -> None:
         """Check that the node that acknowledged the write hasn't been cut off for too long."""
         process = self.world.processes[write.node_index]
         since = self.in_minority_since.get(write.node_index)

@@ -22,21 +22,21 @@ class ReconnectRateChecker(Checker):
 
     name: ClassVar[str] = "reconnects"
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self.attempt_times: dict[tuple[int, int, NodeId], list[int]] = {}
 
-    def after_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
+    def after_message(self, process: Process, link_id: LinkId, message: Message) -> None:
         """Reset the count, since the sender is alive."""
         if self.attempt_times and message.header is not None:
             self.attempt_times.pop((process.index, process.boot_count, message.header.sender), None)
 
-    def on_outputs(self, process: "Process", outputs: Outputs) -> None:
+    def on_outputs(self, process: Process, outputs: Outputs) -> None:
         for link_action in outputs.link_actions:
             if isinstance(link_action, Connect):
                 self.on_connect(process, link_action.node_id)
 
-    def on_connect(self, process: "Process", node_id: NodeId) -> None:
+    def on_connect(self, process: Process, node_id: NodeId) -> None:
         """Record a connection attempt and check the rate."""
         window_ms = RATE_WINDOW_IN_NODE_TIMEOUTS * process.config.node_timeout_ms
         key = (process.index, process.boot_count, node_id)

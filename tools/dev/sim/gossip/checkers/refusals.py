@@ -19,7 +19,7 @@ class VoteRefusalChecker(Checker):
     name: ClassVar[str] = "refusals"
     event_types: ClassVar[tuple[type, ...]] = (VoteRefused,)
 
-    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+    def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
         if not isinstance(event, VoteRefused) or event.reason is not VoteRefusal.STALE_SLOTS:
             return
         if not any(isinstance(send.message, Update) for send in outputs.packets_to_send):

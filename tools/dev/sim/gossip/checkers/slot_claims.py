@@ -24,7 +24,7 @@ class SlotClaimChecker(Checker):
 
     name: ClassVar[str] = "truth"
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self.slots_by_owner_and_epoch: dict[tuple[NodeId, int], int] = {}
         self.latest_claims: dict[int, tuple[int, int]] = {}
@@ -39,7 +39,7 @@ class SlotClaimChecker(Checker):
                 stored.slots
             )
 
-    def record_claims(self, process: "Process") -> None:
+    def record_claims(self, process: Process) -> None:
         """Record the slots that the process currently claims."""
         myself = process.myself
         pair = (myself.config_epoch, myself.slot_mask)
@@ -50,7 +50,7 @@ class SlotClaimChecker(Checker):
                 self.slots_by_owner_and_epoch.get(key, 0) | myself.slot_mask
             )
 
-    def after_message(self, process: "Process", link_id: LinkId, message: Message) -> None:
+    def after_message(self, process: Process, link_id: LinkId, message: Message) -> None:
         """Record the receiver's claims, and check its view of the sender."""
         self.record_claims(process)
         header = message.header
@@ -59,11 +59,11 @@ class SlotClaimChecker(Checker):
             if node is not None:
                 self.check_view_of_owner(process, node)
 
-    def on_tick(self, process: "Process") -> None:
+    def on_tick(self, process: Process) -> None:
         """Record the process's claims. Operator commands also trigger this hook."""
         self.record_claims(process)
 
-    def on_outputs(self, process: "Process", outputs: Outputs) -> None:
+    def on_outputs(self, process: Process, outputs: Outputs) -> None:
         """Check the entire view if it has changed, and any outgoing UPDATE messages."""
         if outputs.state_to_save is not None:
             self.record_claims(process)
@@ -79,7 +79,7 @@ class SlotClaimChecker(Checker):
                     bitmap_to_mask(message.slots),
                 )
 
-    def check_view_of_owner(self, process: "Process", node: Node) -> None:
+    def check_view_of_owner(self, process: Process, node: Node) -> None:
         """Check the process's view of a slot owner."""
         if node is process.myself:
             return

@@ -19,11 +19,11 @@ class ElectionWinnerChecker(Checker):
     name: ClassVar[str] = "winners"
     event_types: ClassVar[tuple[type, ...]] = (ElectionWon,)
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         self.winner_by_epoch: dict[int, NodeId] = {}
 
-    def on_event(self, process: "Process", event: Event, outputs: Outputs) -> None:
+    def on_event(self, process: Process, event: Event, outputs: Outputs) -> None:
         if not isinstance(event, ElectionWon):
             return
         other = self.winner_by_epoch.get(event.epoch)
