@@ -454,14 +454,23 @@ def test_forwarded_requests_wait_for_failover_and_succeed() -> None:
         assert client.call("SET", key, "new") == OK
 
 
-@pytest.mark.parametrize("is_relayed", [False, True])
+@pytest.mark.parametrize("step", ["_send_to_node", "_execute_requests"])
+@pytest.mark.parametrize(
+    ("command", "is_relayed"), [("GET", False), ("GET", True), ("WATCH", False)]
+)
 def test_node_survives_client_disconnect_while_forwarded_reply_arrives(
-    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch, is_relayed: bool
+    cluster: LocalCluster,
+    monkeypatch: pytest.MonkeyPatch,
+    step: str,
+    command: str,
+    is_relayed: bool,
 ) -> None:
-    get_replies = Forwarder._execute_requests
+    get_replies = getattr(Forwarder, step)
 
-    async def hang_up_at_the_end(self: Forwarder, session: Session, *rest: Any) -> list[bytes]:
-        replies = await get_replies(self, session, *rest)
+    async def hang_up_at_the_end(
+        self: Forwarder, session: Session, *rest: Any, **options: Any
+    ) -> Any:
+        replies = await get_replies(self, session, *rest, **options)
         self._plane.close_connection(session.transport)
         return replies
 
@@ -470,9 +479,9 @@ def test_node_survives_client_disconnect_while_forwarded_reply_arrives(
             # The next request finds a link, and is repeated because the reply is dropped.
             leaving.call("GET", "a")
             monkeypatch.setattr(Relay, "_record_replies", lambda *_: None)
-        monkeypatch.setattr(Forwarder, "_execute_requests", hang_up_at_the_end)
+        monkeypatch.setattr(Forwarder, step, hang_up_at_the_end)
         with pytest.raises(ConnectionError):
-            leaving.call("GET", "a")
+            leaving.call(command, "a")
     monkeypatch.undo()
     with closing(client_of(cluster.nodes[0])) as other:
         assert other.call("SET", "a", 1) == OK
