@@ -19,7 +19,7 @@ stand_in() { # TAG PACKAGES
     echo "making a stand-in for the image python:$1"
     local files=$images/python-$1.files box
     [ -s "$files" ] || mmdebstrap --quiet --variant=essential --format=tar \
-        --include="passwd$2" \
+        --include="ca-certificates,passwd$2" \
         --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
         bookworm "$files"
     [ -d "$images/python" ] || micromamba create --quiet --yes --channel conda-forge \
