@@ -80,3 +80,26 @@ def test_replica_need_only_keep_a_lost_write_if_its_shard_has_not_deleted_that_c
         node.server_state_machine.keyspace.database(0).remove_many([b"{b}key"])
         checks.ledger.check_writes_in_memory(node)
     assert bool(cluster.log_lines_containing(f"{replica} erased the last")) != has_missed_deletion
+
+
+def test_source_need_not_keep_a_write_that_has_survived_a_permitted_loss_and_moved(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0, 0, appendonly="no")
+    cluster = shards.cluster
+    checks = start_checks(cluster)
+    assert shards.source.call("SET", "{b}key", "<00001>") == b"OK"
+    checks.ledger.add(b"<00001>", "{b}key", shards.source, LossCause.FAILOVER)
+    shards.wait(lambda: "{b}key" in shards.replica.string_values())
+    cluster.isolate(shards.replica)
+    migrate(shards.source, shards.target)
+    assert cluster.run_until(partial(shards.target.owns_key, "{b}"), 10)
+    checks.on_step(shards.target)
+    shards.wait(lambda: "{b}key" not in shards.source.string_values())
+    checks.check_all_nodes()
+    shards.target.kill()
+    shards.target.start()
+    shards.wait(lambda: shards.target.is_loaded)
+    shards.replica.server_state_machine.keyspace.database(0).remove_many([b"{b}key"])
+    checks.ledger.check_writes_in_memory(shards.replica)
+    assert not cluster.log_lines_containing("erased the last")

@@ -467,6 +467,7 @@ class SlotOwnerChecks:
         if handover is not None:
             handover.tags.add(tag)
             checks.record_move(handover, node, tag, required)
+            ledger.follow_surviving_writes(node, tag)
         self._forget_earlier_copies(tag, old.shard_id)
 
     def _disputed_writes(
