@@ -86,3 +86,25 @@ def test_replica_may_only_miss_a_key_that_its_primary_has_lost_in_a_restart(
     cluster.run(0.01)
     checks.on_replica_read(replica, "{b}key", b"", cluster.now)
     assert bool(cluster.log_lines_containing("as missing")) != has_primary_restarted
+
+
+@pytest.mark.parametrize("has_primary_restarted", [True, False])
+def test_replica_may_miss_a_key_that_a_replaced_primary_has_lost_in_a_restart(
+    simulate: SimulatedClusterFactory, has_primary_restarted: bool
+) -> None:
+    cluster = simulate.classic(2, 0, 0, appendonly="no", repl_diskless_sync_delay=0)
+    primary, successor, replica = shard_of(cluster, "{b}")
+    checks = start_checks(cluster)
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    checks.ledger.add(b"<00001>", "{b}key", primary, None)
+    assert cluster.run_until(lambda: "{b}key" in successor.string_values(), 5)
+    cluster.isolate(successor)
+    assert successor.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    checks.on_step(successor)
+    if has_primary_restarted:
+        primary.kill()
+        checks.on_exit(primary)
+        primary.start()
+    cluster.run(0.01)
+    checks.on_replica_read(replica, "{b}key", b"", cluster.now)
+    assert bool(cluster.log_lines_containing("as missing")) != has_primary_restarted

@@ -208,8 +208,12 @@ class SlotOwnerChecks:
         return owner.node if owner.process.is_alive and _has_slot(owner.node, slot) else None
 
     def follows_restarted_owner(self, replica: Node, tag: str) -> bool:
-        """Return whether a replica's primary may have lost writes, and hasn't served since."""
+        """Return whether a replica's primary may have lost writes that are still required."""
         owner = self._owners[TRACKED_SLOTS[tag]]
+        primary = replica.primary
+        if primary is not None and (rival := owner.rivals.get(primary.node_id)) is not None:
+            # A replaced primary that has restarted may serve until it hears of its successor.
+            return rival.moved_at is None and primary.process is not rival.process
         is_lossy = owner.exit_loss_cause is not None and owner.node.process is not owner.process
         return is_lossy and replica.gossip_state.myself.replica_of == owner.node_id
 
