@@ -666,7 +666,7 @@ class FaultEpisodeRunner:
                         "progress", f"{node} isn't ready again: {node.not_ready_reason}"
                     )
                 if is_redundant and self._settings.kind is ClusterKind.DURABLE:
-                    self._check_writes_not_delayed(tag, first)
+                    self._check_writes_not_delayed(node, tag, first)
 
     def _maybe_write_and_check_ready(self, tag: str) -> bool:
         if self._rng.random() < 0.5 / self._node_timeout_s:
@@ -686,10 +686,12 @@ class FaultEpisodeRunner:
             self.faults.nodes_awaiting_restart.remove(node)
             node.start()
 
-    def _check_writes_not_delayed(self, tag: str, first: int) -> None:
+    def _check_writes_not_delayed(self, member: Node, tag: str, first: int) -> None:
         """Check that a member that shut down and returned didn't delay any write."""
         limit_s = 0.3 * self._node_timeout_s + 40 * self._cluster.latency_s
         for record in self._client_load.append_records[first:]:
+            if (member, record.started_s) in self._client_load.requests_sent_to_node:
+                continue  # The member only redirects it once it has saved or loaded its data.
             seconds = record.ended_s - record.started_s
             if record.key.startswith(tag) and record.is_write and seconds > limit_s:
                 raise NotConverged("latency", f"{record} took {seconds:.3f} s during a restart")

@@ -49,6 +49,8 @@ class ClientLoad:
         self.last_acked_write_by_tag: dict[str, OperationRecord] = {}
         #: The time, the tag and the error of each request that failed.
         self.errors: list[tuple[float, str, Exception]] = []
+        #: The node and the time of each request that ignored the slot map.
+        self.requests_sent_to_node: set[tuple[Node, float]] = set()
         self.is_paused = False
         self._idle_clients: list[Client] = []
         self._slot_owners: dict[int, str] = {}
@@ -142,6 +144,8 @@ class ClientLoad:
         client.slot_owners = (
             self._slot_owners if node is None else {stored_writes.TRACKED_SLOTS[tag]: node.ip}
         )
+        if node is not None:
+            self.requests_sent_to_node.add((node, self._cluster.now))
         client.timeout_s = self._settings.node_timeout_s * (1 if node is None else 3) + 0.5
         self._busy_client_count += 1
         reply = yield from request(client, tag)
