@@ -9,7 +9,20 @@ from clustrio.slots.hashing import key_slot
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 
 from .conftest import SimulatedClusterFactory
-from .steps import SLOT, assert_recovers_with_keys, migrate, on_migration_state, open_slot
+from .steps import (
+    SLOT,
+    Shards,
+    assert_recovers_with_keys,
+    migrate,
+    on_migration_state,
+    open_slot,
+    record_of,
+    shard_of,
+)
+
+KNOWN_LIMITATION = pytest.mark.xfail(
+    reason="a known limitation", raises=pytest.fail.Exception, strict=True
+)
 
 
 def start_cluster_with_keys(
@@ -491,7 +504,7 @@ def test_planner_does_not_promote_replica_for_slot_that_sibling_withholds(
     assert cluster.missing_keys(keys) == []
 
 
-@pytest.mark.xfail(reason="a known limitation", raises=pytest.fail.Exception, strict=True)
+@KNOWN_LIMITATION
 def test_replaced_target_becomes_a_replica_although_its_successor_has_given_a_slot_away(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -513,3 +526,30 @@ def test_replaced_target_becomes_a_replica_although_its_successor_has_given_a_sl
     assert not target.gossip_state.myself.slot_mask
     if target.is_primary:
         pytest.fail("the former primary stays a primary without slots")
+
+
+@pytest.mark.parametrize("is_repaired", [True, pytest.param(False, marks=KNOWN_LIMITATION)])
+def test_released_slot_is_served_again_if_the_second_successor_has_missed_the_release(
+    simulate: SimulatedClusterFactory, is_repaired: bool
+) -> None:
+    """The first successor withholds the slot, so the second one doesn't inherit it."""
+    shards = Shards(simulate, 2, 0, 0, appendonly="no", cluster_require_full_coverage="no")
+    cluster = shards.cluster
+    source, first, second = shard_of(cluster, "{b}")
+    shards.on_state("failover-granted", lambda: shards.stall_data(source, second))
+    shards.migrate()
+    shards.wait(lambda: record_of(first).release)
+    shards.stall_data(first, second)
+    assert first.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.wait(lambda: source.primary is first and second.primary is first)
+    cluster.run(0.05)
+    first.kill()
+    assert second.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    shards.wait(lambda: second.is_primary, 10)
+    assert record_of(second).release is None
+    cluster.run(1)
+    if is_repaired:
+        assert second.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
+    if not cluster.run(15, lambda: second.owns_key("b")):
+        pytest.fail("the slot has no owner")
+    assert cluster.missing_keys(shards.keys) == []
