@@ -24,7 +24,7 @@ _SERVER = "clustrio.node.__main__"
 _TOOLS = "clustrio.tools.__main__"
 #: Turns off the histories that take longer to fill than a test runs.
 _NODE_OPTIONS = (
-    "--save", "", "--slowlog-max-len", "0", "--acllog-max-len", "0", "--latency-tracking", "no",
+    "--save", "", "--acllog-max-len", "0", "--latency-tracking", "no",
     "--repl-backlog-size", "16384",
 )  # fmt: skip
 
