@@ -255,3 +255,18 @@ def test_quiet_node_stops_repeating_heartbeats_when_an_atomic_migration_starts(
     command = "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 0, "NODE", target.node_id
     assert source.call(*command) == b"OK"
     assert not source.cluster_part.core.routine.tick_at
+
+
+def test_quiet_primary_watches_the_machine_of_a_new_durable_member_immediately(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(
+        shards=1, replicas=1, spares=1, cluster_durable="yes", cluster_node_timeout=15_000
+    )
+    primary = cluster.owner_of_key("key")
+    state = primary.gossip_state
+    assert primary.call("CLUSTER", "SHAPE", 1, 2) == b"OK"
+    assert cluster.run(30, lambda: len(state.membership.shard_member_ids) == 3)
+    cluster.run(0.2)
+    watched_ids = {node.node_id for node in state.failures.watched}
+    assert watched_ids >= {replica.node_id for replica in primary.replicas}
