@@ -160,6 +160,11 @@ class Shutdown:
         wait = Wait(lambda: self._blocked_sessions.remove(session))
         return self._clients.park(session, wait)
 
+    def on_promoted(self) -> None:
+        """Pause writes if this node is promoted during a shutdown, as no replica may get them."""
+        if self.is_in_progress and not self._are_writes_paused:
+            self._pause_writes()
+
     def advance(self) -> None:
         """Advance the shutdown. Called periodically and after each acknowledgment."""
         if self._deadline_ms is None:
@@ -191,12 +196,8 @@ class Shutdown:
             # Without this, the paused clients would wait until the final save has ended.
             self._redirect_grace_deadline_ms = now_ms + _REDIRECT_GRACE_PERIOD_MS
         if self._options.with_failover and cluster.owns_slots():
-            if not self._are_writes_paused and not self._replication.is_replica:
-                # This node was promoted after the shutdown started.
-                self._pause_writes()
-            if cluster.hand_over(
-                eligible_successors(self._replication.replicas, self._required_replica_offset)
-            ):
+            replicas = self._replication.replicas
+            if cluster.hand_over(eligible_successors(replicas, self._required_replica_offset)):
                 self._redirect_grace_deadline_ms = now_ms + _REDIRECT_GRACE_PERIOD_MS
                 self._stop_permission_deadline_ms = now_ms + _STOP_PERMISSION_TIMEOUT_MS
                 return True

@@ -392,3 +392,30 @@ def test_stopping_primary_hands_over_to_replica_that_is_not_stopping(
     assert cluster.run_until(lambda: primary.shard.driver.member.has_stopping_member, 0.3)
     primary.terminate()
     assert cluster.run_until(lambda: replicas[0].is_primary, 0.4)
+
+
+def test_member_that_is_elected_while_it_shuts_down_executes_no_write(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """No member would be left to commit the write, so its key would be set aside later."""
+    cluster, primary, replicas = three_member_shard(simulate)
+    values: list[bytes] = []
+
+    def write_once_elected(node: Node, event: ProtocolEvent) -> None:
+        if isinstance(event, BecamePrimary):
+            cluster.spawn(cluster.new_client().call_node(node.ip, "SET", KEY, "new"))
+
+    def have_all_stopped() -> bool:
+        values.extend(n.string_values()[KEY] for n in replicas if n.is_up and n.is_primary)
+        return not any(node.is_up for node in cluster.nodes)
+
+    cluster.event_observers.append(write_once_elected)
+    # A shutdown advances every 10 ms, and the election and the write have to fit in between.
+    cluster.latency_s = 0.0002
+    cluster.run(0.0101 - cluster.now % 0.01)
+    primary.terminate()
+    assert cluster.run(1, lambda: not primary.shard.is_primary)
+    for replica in replicas:
+        replica.terminate()
+    assert cluster.run(5, have_all_stopped)
+    assert set(values) == {b"old"}
