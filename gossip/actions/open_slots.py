@@ -12,8 +12,10 @@ new epoch and reported its slots. If the target takes the slot after that, it do
 epoch.
 """
 
-from ..model.slot_record import EMPTY_RECORD, marked_slots
-from ..model.state import Node, bitmap_to_mask
+from attrs import evolve
+
+from ..model.slot_record import EMPTY_RECORD, Release, marked_slots
+from ..model.state import Node, bitmap_to_mask, slots_in
 from ..model.turn import GossipTurn
 from ..protocol.messages import Header, NodeId
 
@@ -46,6 +48,35 @@ def stop_migrating(turn: GossipTurn, *, leaves_shard: bool) -> None:
         turn.set_slot_record(EMPTY_RECORD)
     if was_unfinished:
         turn.report_open_slots()
+
+
+def inheritable_slots(turn: GossipTurn, primary: Node) -> int:
+    """Return the mask of the slots that an elected replica takes from its primary.
+
+    If the primary has stopped claiming an empty slot, it may have moved it to a node that this
+    replica hasn't heard from. Claiming it with a new epoch would make that node discard the keys.
+    """
+    state = turn.state
+    record = state.slot_record
+    unclaimed = primary.slot_mask & state.unclaimed_slots & ~marked_slots(record.migrating_to)
+    empty = (slot for slot in slots_in(unclaimed) if not turn.local_data.count_keys_in_slot(slot))
+    return primary.slot_mask & ~sum(1 << slot for slot in empty)
+
+
+def record_unowned_slots(turn: GossipTurn, former: Node, former_slots: int) -> None:
+    """On a replica, record the slots that its shard's former primary has left without an owner.
+
+    The successor withholds them for a migration that this replica's record doesn't list. If the
+    successor fails before this replica has synced, nothing else would show that the slots belong to
+    this shard. The target may have taken them, so they count as released: if this replica is
+    promoted, it polls the voters before it claims them.
+    """
+    state = turn.state
+    record = state.slot_record
+    unowned = former_slots & ~state.assigned_slots & ~record.leaving_slots & ~record.arriving_slots
+    if unowned and record.release is None and not turn.config.is_durable:
+        release = Release("", unowned, target_id="", target_shard_id="", epoch=former.config_epoch)
+        turn.set_slot_record(evolve(record, release=release))
 
 
 def inherit_open_slots(turn: GossipTurn) -> None:

@@ -8,7 +8,7 @@
 5. If two primaries have the same config epoch, one of them takes a new one (see `collisions`).
 """
 
-from ..actions import epochs
+from ..actions import epochs, open_slots
 from ..actions.packets import send_updates
 from ..actions.roles import record_role
 from ..failure_detection import recovery
@@ -33,10 +33,12 @@ def process_role_and_slots(turn: GossipTurn, link: Link, sender: Node, header: H
     if had_slots and header.replica_of and header.replica_of not in state.nodes:
         # Until this node has heard of the successor, the sender can redirect clients to it.
         return
+    former_slots = _slots_left_in_own_shard(turn, sender, header) if had_slots else 0
     record_role(turn, sender, header.replica_of)
     primary = state.shard_primary(sender)
     if had_slots and sender.is_replica and primary is not None and primary is not state.myself:
         _pass_slots_to_successor(turn, primary, header)
+        open_slots.record_unowned_slots(turn, sender, former_slots)
         return
     if primary is not None and not has_unchanged_slots(state, primary, header):
         _process_changed_slots(turn, sender, header)
@@ -51,6 +53,20 @@ def _give_up_vote_if_predecessor(turn: GossipTurn, sender: Node, header: Header)
     if sender.shard_id == turn.state.myself.shard_id:
         epochs.mark_vote_used(turn, header.current_epoch)
         turn.schedule_save(sync=True)
+
+
+def _slots_left_in_own_shard(turn: GossipTurn, sender: Node, header: Header) -> int:
+    """Return the slots of a primary that steps down, unless this replica has newer data."""
+    myself = turn.state.myself
+    if not header.replica_of or not myself.is_replica:
+        return 0
+    successor = turn.state.nodes[header.replica_of]
+    is_own_shard = sender.shard_id == successor.shard_id == myself.shard_id
+    is_synced = turn.local_data.current_primary_silence_ms() is not None
+    has_successors_data = is_synced and myself.replica_of != sender.node_id
+    if not is_own_shard or has_successors_data:
+        return 0
+    return open_slots.inheritable_slots(turn, sender)
 
 
 def _pass_slots_to_successor(turn: GossipTurn, primary: Node, header: Header) -> None:

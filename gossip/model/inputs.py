@@ -58,6 +58,9 @@ class LocalData(Protocol):
     def is_migrating_keys(self) -> bool:
         """Return whether a MIGRATE is running. It deletes its keys even if writes are paused."""
 
+    def is_mark_new(self, slot: int) -> bool:
+        """Return whether a slot has only just been marked as MIGRATING, so no key has moved yet."""
+
     def is_ready_for_promotion(self) -> bool:
         """Return whether this replica is ready, can save, and has room for its primary's data."""
 

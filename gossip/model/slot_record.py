@@ -1,8 +1,9 @@
 """The slot record, which lists the unfinished migrations of an ordinary shard.
 
-Only the primary changes the record. Each change travels in the replication stream, in order with
-the keys, and every member saves it in nodes.conf before it acknowledges it. A promoted or restarted
-primary therefore continues where its predecessor stopped.
+The primary's changes travel in the replication stream, in order with the keys, and every member
+saves them in nodes.conf before it acknowledges them. A promoted or restarted primary therefore
+continues where its predecessor stopped. A replica only changes its own copy after a failover, and
+its new primary's record replaces that copy.
 
 The record doesn't list the shard's other slots. **A primary serves the slots that its slot table
 gives it, minus the released ones.** `node/migration/README.md` describes the protocol.
@@ -42,11 +43,17 @@ class Release:
 
     migration_id: str
     slots: int = field(repr=encode_slots)
+    #: Empty if this node has missed the migration; see `open_slots.record_unowned_slots`.
     target_id: NodeId
     #: Empty if the target runs Valkey, which doesn't answer offers.
     target_shard_id: str
     #: The source's config epoch. Any claim with a greater epoch is newer than the release.
     epoch: int
+
+    @property
+    def has_unknown_target(self) -> bool:
+        """Whether there is no shard to offer the slots to."""
+        return not self.target_id
 
 
 @frozen

@@ -42,6 +42,9 @@ class EmptyDataStub:
     def is_migrating_keys(self) -> bool:
         return False
 
+    def is_mark_new(self, slot: int) -> bool:
+        return False
+
     def is_loaded(self) -> bool:
         return True
 

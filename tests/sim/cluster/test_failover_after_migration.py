@@ -16,7 +16,9 @@ from .steps import (
     migrate,
     on_migration_state,
     open_slot,
+    partition,
     record_of,
+    setslot,
     shard_of,
 )
 
@@ -528,28 +530,142 @@ def test_replaced_target_becomes_a_replica_although_its_successor_has_given_a_sl
         pytest.fail("the former primary stays a primary without slots")
 
 
-@pytest.mark.parametrize("is_repaired", [True, pytest.param(False, marks=KNOWN_LIMITATION)])
-def test_released_slot_is_served_again_if_the_second_successor_has_missed_the_release(
-    simulate: SimulatedClusterFactory, is_repaired: bool
+def start_shards_without_files(simulate: SimulatedClusterFactory, replica_count: int) -> Shards:
+    """Return three shards whose nodes restart without keys. Only the first one has replicas."""
+    options = {"appendonly": "no", "save": "", "cluster_require_full_coverage": "no"}
+    return Shards(simulate, replica_count, 0, 0, **options)
+
+
+def start_moving_slot(shards: Shards, method: str, *lagging: Node) -> None:
+    """Release or open `SLOT`, which some of the source's replicas miss."""
+
+    def stall() -> None:
+        for replica in lagging:
+            shards.stall_data(shards.source, replica)
+
+    if method == "atomic":
+        shards.on_state("failover-granted", stall)
+        shards.migrate()
+    else:
+        stall()
+        shards.open_slot()
+
+
+def take_over_without_claiming_slot(shards: Shards, successor: Node) -> None:
+    """Promote a replica that withholds `SLOT`. The other nodes follow it, but don't sync."""
+    others = [node for node in shard_of(shards.cluster, "{b}") if node is not successor]
+    partition([shards.target], [successor])
+    for node in others:
+        shards.stall_data(successor, node, 1)
+    assert successor.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.wait(lambda: all(node.primary is successor for node in others))
+    shards.cluster.run(0.05)
+    assert all(node.gossip_state.owner_of(SLOT) is None for node in others)
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
+@pytest.mark.parametrize("method", ["atomic", "key-by-key"])
+def test_second_successor_that_has_missed_a_migration_serves_the_withheld_slot(
+    simulate: SimulatedClusterFactory, method: str, restarts: bool
 ) -> None:
-    """The first successor withholds the slot, so the second one doesn't inherit it."""
-    shards = Shards(simulate, 2, 0, 0, appendonly="no", cluster_require_full_coverage="no")
-    cluster = shards.cluster
-    source, first, second = shard_of(cluster, "{b}")
-    shards.on_state("failover-granted", lambda: shards.stall_data(source, second))
-    shards.migrate()
-    shards.wait(lambda: record_of(first).release)
-    shards.stall_data(first, second)
-    assert first.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
-    shards.wait(lambda: source.primary is first and second.primary is first)
-    cluster.run(0.05)
+    shards = Shards(simulate, 2, 0, 0, appendfsync="always")
+    source, first, second = shard_of(shards.cluster, "{b}")
+    start_moving_slot(shards, method, second)
+    shards.wait(lambda: record_of(first).leaving_slots)
+    take_over_without_claiming_slot(shards, first)
     first.kill()
-    assert second.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
-    shards.wait(lambda: second.is_primary, 10)
-    assert record_of(second).release is None
-    cluster.run(1)
-    if is_repaired:
-        assert second.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
-    if not cluster.run(15, lambda: second.owns_key("b")):
-        pytest.fail("the slot has no owner")
+    if restarts:
+        second.power_off()
+        second.start()
+        shards.cluster.client = shards.cluster.new_client()
+        shards.cluster.run(0.5)
+    source.kill()
+    assert second.call("CLUSTER", "FAILOVER", "TAKEOVER" if restarts else "FORCE") == b"OK"
+    shards.wait(lambda: second.owns_key("b") and shards.target.gossip_state.is_ok)
+    assert shards.cluster.missing_keys(shards.keys) == []
+
+
+@pytest.mark.parametrize("role", ["source", "replica"])
+def test_second_successor_serves_a_slot_whose_canceled_migration_the_first_one_resumed(
+    simulate: SimulatedClusterFactory, role: str
+) -> None:
+    shards = start_shards_without_files(simulate, 2)
+    source, first, replica = shard_of(shards.cluster, "{b}")
+    shards.open_slot()
+    shards.wait(lambda: record_of(first).migrating_to)
+    shards.stall_data(source, first)
+    assert setslot(source, "STABLE", "TIMEOUT", 10) == b"OK"
+    shards.wait(lambda: record_of(replica).retained_slots)
+    take_over_without_claiming_slot(shards, first)
+    first.kill()
+    second = source if role == "source" else replica
+    assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.wait(lambda: second.owns_key("b"))
+    shards.cluster.run(0.1)
+    assert shards.cluster.missing_keys(shards.keys) == []
+
+
+def test_second_successor_leaves_a_withheld_slot_to_the_target_that_has_taken_it(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """Only the voters can tell the second successor about the target's claim."""
+    shards = Shards(simulate, 2, 0, 0, 0, cluster_require_full_coverage="no")
+    source, first, second = shard_of(shards.cluster, "{b}")
+    start_moving_slot(shards, "key-by-key", second)
+    shards.wait(lambda: record_of(first).leaving_slots)
+    take_over_without_claiming_slot(shards, first)
+    first.kill()
+    source.kill()
+    partition([shards.target], [second])
+    assert setslot(shards.target, "NODE", shards.target.node_id) == b"OK"
+    shards.keys.clear()
+    shards.write(shards.target)
+    shards.cluster.run(0.2)
+    assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.wait(lambda: not record_of(second).is_unfinished)
+    shards.cluster.heal()
+    shards.cluster.run(2)
+    shards.assert_ends_on(shards.target)
+
+
+@pytest.mark.parametrize("slot_state", ["withheld", "claimed"])
+def test_source_that_is_elected_again_before_it_has_synced_redirects_to_moved_keys(
+    simulate: SimulatedClusterFactory, slot_state: str
+) -> None:
+    shards = start_shards_without_files(simulate, 1)
+    cluster = shards.cluster
+    source, successor = shard_of(cluster, "{b}")
+    shards.open_slot_and_move_keys()
+    if slot_state == "withheld":
+        take_over_without_claiming_slot(shards, successor)
+    else:
+        source.pause()
+        assert successor.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+        shards.wait(lambda: not successor.gossip_state.withheld_slot_mask)
+        cluster.run(0.1)
+        shards.stall_data(successor, source, 1)
+        source.resume()
+        shards.wait(lambda: source.primary is successor)
+    successor.restart()
+    cluster.heal()
+    shards.wait(lambda: source.is_primary, 10)
+    cluster.run(3)
     assert cluster.missing_keys(shards.keys) == []
+
+
+def test_source_that_is_elected_again_does_not_withhold_a_slot_that_its_successor_serves(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """The successor has never received the mark, so it would keep the slot, without any keys."""
+    shards = start_shards_without_files(simulate, 1)
+    cluster = shards.cluster
+    source, successor = shard_of(cluster, "{b}")
+    start_moving_slot(shards, "key-by-key", successor)
+    shards.stall_data(successor, source)
+    assert successor.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.wait(lambda: source.primary is successor)
+    partition([shards.target], [source])
+    successor.restart()
+    shards.wait(lambda: source.is_primary, 10)
+    shards.wait(lambda: successor.primary is source)
+    assert source.owns_key("b")

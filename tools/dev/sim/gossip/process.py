@@ -170,6 +170,10 @@ class Process(Peer):
         """Return False, because the model moves keys instantly."""
         return False
 
+    def is_mark_new(self, slot: int) -> bool:
+        """Return False, because the model doesn't wait for replicas before it moves keys."""
+        return False
+
     def is_ready_for_promotion(self) -> bool:
         """Return whether this replica is in sync. The model's disk and memory are never full."""
         return self.is_synced and self.link_down_since is None
