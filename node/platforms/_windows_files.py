@@ -14,9 +14,8 @@ if sys.platform == "win32":
     from contextlib import contextmanager, suppress
     from ctypes import wintypes
     from functools import cache
-    from typing import Any, Final, TypeVar
+    from typing import Any, Final
 
-    T = TypeVar("T")
     StrPath = str | os.PathLike[str]
 
     _GENERIC_READ: Final = 0x8000_0000

@@ -13,7 +13,7 @@ from functools import cache, partial
 from io import BytesIO
 from itertools import chain
 from struct import Struct
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from ...core import decode_rdb_strings, lzf_compress
 from ...core.store.saving import LongStringEncoder
@@ -53,8 +53,6 @@ MAX_UNCHUNKED_STRING_BYTES: Final = 128 * 1024
 _COMPRESSED_CHUNK_BYTES: Final = 16 * 1024
 _STRINGS_PER_BATCH: Final = 256
 
-T = TypeVar("T")
-
 
 class NeedInput(NamedTuple):
     """A request for more input. Both numbers are offsets in the entire input."""
@@ -73,7 +71,7 @@ class LongStringHeader(NamedTuple):
 
 
 #: A generator that reads an item incrementally, and returns it.
-IncrementalRead = Generator[NeedInput, None, T]
+type IncrementalRead[T] = Generator[NeedInput, None, T]
 
 
 class Cursor:

@@ -13,7 +13,7 @@ from ..json.documents import Document
 from ..json.paths import Path, parse_path_argument, serialize_matches
 from ..json.serialization import serialize
 from .columns import Column, GeoColumn, NumericColumn, TagColumn, TextColumn, flatten_to_strings
-from .pacing import Suspendable, T, run_in_batches
+from .pacing import Suspendable, run_in_batches
 from .schema import Field, Schema
 from .tokenizing import decode_for_display, encode_lossless
 from .vectors import VectorColumn
@@ -256,7 +256,7 @@ class Index:
                 for name, column in self.columns.items()
             ]
 
-    def run_query_keeping_up_to_date(self, query: Suspendable[T]) -> Suspendable[T]:
+    def run_query_keeping_up_to_date[T](self, query: Suspendable[T]) -> Suspendable[T]:
         """Run a query, bringing the index up to date each time the query resumes."""
         result: Any = None
         while True:

@@ -1,13 +1,12 @@
 """Split long-running work into batches, so that other clients are served in between."""
 
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final
 
 from ....extension import budget, monotonic_ns, pause
 
-T = TypeVar("T")
 #: The return type of a function that may suspend: `result = yield from function()`.
-Suspendable: TypeAlias = Generator[Any, Any, T]
+type Suspendable[T] = Generator[Any, Any, T]
 
 #: The target duration of a batch, during which other clients have to wait.
 _BATCH_TARGET_DURATION_NS: Final = 400_000

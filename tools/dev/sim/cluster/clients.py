@@ -5,7 +5,7 @@ socket, and `Task` resumes it in virtual time.
 """
 
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import hiredis
 
@@ -14,8 +14,6 @@ from clustrio.slots.hashing import key_slot
 from .system.files import READABLE, WRITABLE, Pollable
 from .system.tcp import Socket
 from .system.world import Process
-
-T = TypeVar("T")
 
 PORT: Final = 6379
 _MAX_REDIRECTS: Final = 5
@@ -30,7 +28,7 @@ class SocketWait(NamedTuple):
     timeout_s: float
 
 
-SimCoroutine: TypeAlias = Generator[float | SocketWait, None, T]
+type SimCoroutine[T] = Generator[float | SocketWait, None, T]
 Argument: TypeAlias = str | bytes | int
 #: Takes the address of a node and its reply, which isn't an error.
 ReplyCallback: TypeAlias = Callable[[str, Any], None]
