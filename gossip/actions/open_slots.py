@@ -14,7 +14,7 @@ epoch.
 
 from attrs import evolve
 
-from ..model.slot_record import EMPTY_RECORD, Release, marked_slots
+from ..model.slot_record import EMPTY_RECORD, marked_slots
 from ..model.state import Node, bitmap_to_mask, slots_in
 from ..model.turn import GossipTurn
 from ..protocol.messages import Header, NodeId
@@ -63,20 +63,19 @@ def inheritable_slots(turn: GossipTurn, primary: Node) -> int:
     return primary.slot_mask & ~sum(1 << slot for slot in empty)
 
 
-def record_unowned_slots(turn: GossipTurn, former: Node, former_slots: int) -> None:
+def record_unowned_slots(turn: GossipTurn, former_slots: int) -> None:
     """On a replica, record the slots that its shard's former primary has left without an owner.
 
     The successor withholds them for a migration that this replica's record doesn't list. If the
     successor fails before this replica has synced, nothing else would show that the slots belong to
-    this shard. The target may have taken them, so they count as released: if this replica is
-    promoted, it polls the voters before it claims them.
+    this shard. The target may have taken them, so if this replica is promoted, it polls the voters
+    before it claims them (see `node/migration/atomic/handover.py`).
     """
     state = turn.state
     record = state.slot_record
     unowned = former_slots & ~state.assigned_slots & ~record.leaving_slots & ~record.arriving_slots
-    if unowned and record.release is None and not turn.config.is_durable:
-        release = Release("", unowned, target_id="", target_shard_id="", epoch=former.config_epoch)
-        turn.set_slot_record(evolve(record, release=release))
+    if unowned and not turn.config.is_durable:
+        turn.set_slot_record(evolve(record, unowned_slots=record.unowned_slots | unowned))
 
 
 def inherit_open_slots(turn: GossipTurn) -> None:

@@ -38,7 +38,7 @@ def process_role_and_slots(turn: GossipTurn, link: Link, sender: Node, header: H
     primary = state.shard_primary(sender)
     if had_slots and sender.is_replica and primary is not None and primary is not state.myself:
         _pass_slots_to_successor(turn, primary, header)
-        open_slots.record_unowned_slots(turn, sender, former_slots)
+        open_slots.record_unowned_slots(turn, former_slots)
         return
     if primary is not None and not has_unchanged_slots(state, primary, header):
         _process_changed_slots(turn, sender, header)

@@ -2,8 +2,8 @@
 
 The primary's changes travel in the replication stream, in order with the keys, and every member
 saves them in nodes.conf before it acknowledges them. A promoted or restarted primary therefore
-continues where its predecessor stopped. A replica only changes its own copy after a failover, and
-its new primary's record replaces that copy.
+continues where its predecessor stopped. A replica only changes its own copy to follow the claims of
+a failover.
 
 The record doesn't list the shard's other slots. **A primary serves the slots that its slot table
 gives it, minus the released ones.** `node/migration/README.md` describes the protocol.
@@ -43,17 +43,11 @@ class Release:
 
     migration_id: str
     slots: int = field(repr=encode_slots)
-    #: Empty if this node has missed the migration; see `open_slots.record_unowned_slots`.
     target_id: NodeId
     #: Empty if the target runs Valkey, which doesn't answer offers.
     target_shard_id: str
     #: The source's config epoch. Any claim with a greater epoch is newer than the release.
     epoch: int
-
-    @property
-    def has_unknown_target(self) -> bool:
-        """Whether there is no shard to offer the slots to."""
-        return not self.target_id
 
 
 @frozen
@@ -87,11 +81,13 @@ class SlotRecord:
     #: The slots that stayed in this shard after an aborted migration. A successor with an older
     #: record still regards them as leaving, and doesn't claim them at first.
     retained_slots: int = field(default=0, repr=encode_slots)
+    #: The slots that a failover has left without an owner; see `open_slots.record_unowned_slots`.
+    unowned_slots: int = field(default=0, repr=encode_slots)
 
     @property
     def is_changing_owner(self) -> bool:
-        """Whether any slots are released or gained."""
-        return bool(self.release or self.gains)
+        """Whether any slots are released, gained or without an owner."""
+        return bool(self.release or self.gains or self.unowned_slots)
 
     @property
     def has_handover(self) -> bool:
@@ -126,9 +122,14 @@ class SlotRecord:
 
     @property
     def atomically_moving_slots(self) -> int:
-        """The slots of atomic migrations, in either direction."""
+        """The slots whose keys are in transit until a handover ends, in either direction."""
         arriving = self.arriving_slots & ~marked_slots(self.importing_from)
-        return arriving | self.released_slots
+        return arriving | self.released_slots | self.unowned_slots
+
+    @property
+    def polled_slots(self) -> int:
+        """The slots whose owners a poll asks for."""
+        return self.arriving_slots | self.released_slots | self.unowned_slots
 
     def without_gained_slots(self, mask: int) -> SlotRecord:
         """Return a record in which some slots are no longer gained.
@@ -169,6 +170,8 @@ class SlotRecord:
             parts.append(":".join(("receipts", *self.receipts)))
         if self.retained_slots:
             parts.append(f"retained:{encode_slots(self.retained_slots)}")
+        if self.unowned_slots:
+            parts.append(f"unowned:{encode_slots(self.unowned_slots)}")
         return ";".join(parts)
 
 
@@ -220,6 +223,8 @@ def parse_slot_record(text: str) -> SlotRecord:
                 record = evolve(record, incoming_slots=parse_slots(slots))
             case ["retained", slots]:
                 record = evolve(record, retained_slots=parse_slots(slots))
+            case ["unowned", slots]:
+                record = evolve(record, unowned_slots=parse_slots(slots))
             case ["released", name, slots, target_id, shard_id, epoch] if parse_slots(slots):
                 target = parse_optional_id(target_id), parse_optional_id(shard_id)
                 release = Release(

@@ -161,7 +161,7 @@ class Shutdown:
         return self._clients.park(session, wait)
 
     def on_promoted(self) -> None:
-        """Pause writes if this node is promoted during a shutdown, as no replica may get them."""
+        """Pause writes after a promotion during a shutdown. No replica may be left to get them."""
         if self.is_in_progress and not self._are_writes_paused:
             self._pause_writes()
 

@@ -31,7 +31,7 @@ RECORD = SlotRecord(
 )
 
 
-@pytest.mark.parametrize("record", [EMPTY_RECORD, RECORD])
+@pytest.mark.parametrize("record", [EMPTY_RECORD, RECORD, SlotRecord(unowned_slots=1 << 60)])
 def test_slot_record_survives_encoding(record: SlotRecord) -> None:
     assert parse_slot_record(record.encode()) == record
 

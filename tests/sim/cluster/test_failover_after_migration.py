@@ -628,6 +628,100 @@ def test_second_successor_leaves_a_withheld_slot_to_the_target_that_has_taken_it
     shards.assert_ends_on(shards.target)
 
 
+def test_second_successor_leaves_a_slot_to_a_target_with_an_older_epoch_than_the_source(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    options = {"repl_timeout": 2, "repl_ping_replica_period": 1}
+    shards = Shards(simulate, 2, 0, 0, 0, cluster_require_full_coverage="no", **options)
+    cluster = shards.cluster
+    source, first, second = shard_of(cluster, "{b}")
+    # The migration skips the second successor, which only hears of the source's new epoch.
+    shards.stall_data(source, second)
+    cluster.run(4)
+    partition([second], [node for node in cluster.nodes if node not in (source, second)])
+    shards.migrate()
+    shards.wait(lambda: record_of(shards.target).receipts and not record_of(source).release, 10)
+    shards.write(shards.target)
+    assert source.call("CLUSTER", "BUMPEPOCH").startswith(b"BUMPED")
+    cluster.run(0.6)
+    shards.stall_data(first, second)
+    assert first.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.wait(lambda: second.primary is first)
+    assert record_of(second).unowned_slots
+    first.kill()
+    source.kill()
+    assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    cluster.heal()
+    cluster.run(5)
+    assert cluster.missing_keys(shards.keys) == []
+
+
+def test_replica_that_has_missed_delslots_and_a_failover_leaves_the_slot_to_its_next_owner(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 2, 0, 0, cluster_require_full_coverage="no")
+    cluster = shards.cluster
+    source, first, second = shard_of(cluster, "{b}")
+    shards.bump_epoch(source)
+    assert source.call("DEL", *shards.keys) == len(shards.keys)
+    shards.keys.clear()
+    cluster.run(0.1)
+    cluster.isolate(second)
+    for node in cluster.nodes:
+        assert node is second or node.call("CLUSTER", "DELSLOTS", SLOT) == b"OK"
+    assert first.call("CLUSTER", "FAILOVER") == b"OK"
+    shards.wait(lambda: source.primary is first)
+    cluster.run(3)
+    cluster.heal()
+    shards.wait(lambda: record_of(second).unowned_slots)
+    assert shards.target.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
+    shards.write(shards.target)
+    shards.wait(lambda: not record_of(second).is_unfinished)
+    assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    cluster.run(2)
+    shards.assert_ends_on(shards.target)
+
+
+def test_second_successor_serves_a_slot_whose_claim_by_the_first_one_it_has_missed(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 2, 0, 0, 0, cluster_require_full_coverage="no")
+    cluster = shards.cluster
+    source, first, second = shard_of(cluster, "{b}")
+    start_moving_slot(shards, "key-by-key", second)
+    shards.wait(lambda: record_of(first).leaving_slots)
+    take_over_without_claiming_slot(shards, first)
+    source.kill()
+    cluster.heal()
+    partition([first], [second])
+    shards.wait(lambda: not first.gossip_state.withheld_slot_mask, 10)
+    cluster.run(0.05)
+    first.kill()
+    shards.wait(lambda: second.owns_key("b") and not record_of(second).is_unfinished, 20)
+    cluster.client = cluster.new_client()
+    assert cluster.missing_keys(shards.keys) == []
+
+
+def test_second_successor_with_the_release_of_an_earlier_migration_serves_the_withheld_slot(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 2, 0, 0, 0, cluster_require_full_coverage="no")
+    source, first, second = shard_of(shards.cluster, "{b}")
+    migrate(source, shards.target, 0)
+    shards.wait(lambda: record_of(shards.target).gains)
+    shards.stall_data(source, second)
+    shards.wait(lambda: not record_of(source).is_unfinished)
+    shards.open_slot()
+    shards.wait(lambda: record_of(first).migrating_to)
+    take_over_without_claiming_slot(shards, first)
+    first.kill()
+    source.kill()
+    assert second.call("CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    shards.wait(lambda: second.owns_key("b"))
+    shards.cluster.run(0.1)
+    assert shards.cluster.missing_keys(shards.keys) == []
+
+
 @pytest.mark.parametrize("slot_state", ["withheld", "claimed"])
 def test_source_that_is_elected_again_before_it_has_synced_redirects_to_moved_keys(
     simulate: SimulatedClusterFactory, slot_state: str
@@ -653,8 +747,9 @@ def test_source_that_is_elected_again_before_it_has_synced_redirects_to_moved_ke
     assert cluster.missing_keys(shards.keys) == []
 
 
+@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=KNOWN_LIMITATION)])
 def test_source_that_is_elected_again_does_not_withhold_a_slot_that_its_successor_serves(
-    simulate: SimulatedClusterFactory,
+    simulate: SimulatedClusterFactory, restarts: bool
 ) -> None:
     """The successor has never received the mark, so it would keep the slot, without any keys."""
     shards = start_shards_without_files(simulate, 1)
@@ -662,10 +757,15 @@ def test_source_that_is_elected_again_does_not_withhold_a_slot_that_its_successo
     source, successor = shard_of(cluster, "{b}")
     start_moving_slot(shards, "key-by-key", successor)
     shards.stall_data(successor, source)
+    if restarts:
+        # After a restart, the source has to assume that keys have moved.
+        assert source.call("SAVE") == b"OK"
+        source.restart()
     assert successor.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
-    shards.wait(lambda: source.primary is successor)
+    shards.wait(lambda: source.is_loaded and source.primary is successor)
     partition([shards.target], [source])
     successor.restart()
     shards.wait(lambda: source.is_primary, 10)
-    shards.wait(lambda: successor.primary is source)
+    if not cluster.run(5, lambda: successor.primary is source):
+        pytest.fail("the successor keeps the slot")
     assert source.owns_key("b")
