@@ -373,6 +373,19 @@ def test_running_migrate_may_only_overwrite_unredirected_write_to_key_on_both_si
     assert is_required == (is_redirected or not was_on_both_sides)
 
 
+def test_batch_that_a_former_target_has_rejected_excuses_no_later_loss(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    source, target, _ = simulate.classic(0, 0, 0).nodes
+    checks = start_owner_checks(source.cluster)
+    assert source.call("SET", "{b}log", "value") == b"OK"
+    opened = checks.open_slot("{b}", source, target)
+    assert opened is not None
+    opened.on_migrate_sent(source, [b"{b}log"])
+    opened.on_migrate_redirected(target)
+    assert not checks._ledger.keys_on_both_sides
+
+
 def test_loss_in_fast_failover_is_measured_from_the_first_acknowledgment(
     simulate: SimulatedClusterFactory,
 ) -> None:

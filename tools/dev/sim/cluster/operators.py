@@ -204,6 +204,8 @@ class SlotMigrationOperator:
             reply = yield from ask(source.ip, "MIGRATE", *arguments)
             if isinstance(reply, Exception):
                 source.log_action(f"MIGRATE fails: {reply}")
+                if "replied with error: MOVED" in str(reply):
+                    opened.on_migrate_redirected(target)
                 return False
             checks.on_migrate_succeeded(opened, source, target)
             while self.should_leave_slot_open:

@@ -71,6 +71,11 @@ class OpenSlot:
         self._sent_keys |= self._keys_in_transit
         self._ledger.keys_on_both_sides |= self._keys_in_transit
 
+    def on_migrate_redirected(self, target: Node) -> None:
+        """Record that a former target has rejected a batch, so its keys are only on the source."""
+        if target.is_loaded:
+            self._ledger.keys_on_both_sides -= self._keys_in_transit - self._keys_on(target)
+
     def on_migrate_succeeded(self, source: Node, target: Node) -> None:
         """Start a new batch, for which earlier skips are no excuse."""
         self._ledger.keys_on_both_sides -= self._keys_in_transit
