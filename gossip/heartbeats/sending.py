@@ -108,7 +108,9 @@ def _schedule_pings(turn: GossipTurn) -> None:
         elif not is_large:
             is_watched = watches_voters and node.node_id in voters
             is_frequent = is_watched or node.flags & UNUSUAL_NODE_FLAGS
-            schedule.append((node, frequent_ms if is_frequent else rare_ms, False))
+            # CLUSTER SLOTS omits a replica until it reports an offset, which gossip doesn't carry.
+            is_unlisted = node.is_replica and not node.replication_offset
+            schedule.append((node, frequent_ms if is_frequent else rare_ms, is_unlisted))
 
 
 def select_pings(turn: GossipTurn) -> list[Node]:

@@ -156,6 +156,7 @@ def test_failed_election_blocks_epoch_reservation_only_temporarily() -> None:
     # A has voted for its own replica, so it's fenced until that election has expired.
     world.run(6_000)
     assert world.events(events.ElectionCanceled)
+    world.run(10)  # A voter isn't asked again while a regular ping is on its way.
     assert reserve_epoch(world, "A", 60) == commands.Done(60)
 
 

@@ -270,3 +270,16 @@ def test_quiet_primary_watches_the_machine_of_a_new_durable_member_immediately(
     cluster.run(0.2)
     watched_ids = {node.node_id for node in state.failures.watched}
     assert watched_ids >= {replica.node_id for replica in primary.replicas}
+
+
+def test_quiet_nodes_list_another_shards_replica_once_it_has_data(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    """Gossip shows that the replica is alive, but only its own heartbeats have its offset."""
+    options = {"cluster_node_timeout": 40_000, "repl_ping_replica_period": 50}
+    cluster = quiet_cluster(simulate, 1, 1, 1, **options)
+    replica = cluster.owner_of_key("b").replicas[0]
+    cluster.write_keys(1, "{b}")
+    cluster.run(21)
+    for node in cluster.nodes:
+        assert replica.node_id in repr(node.call("CLUSTER", "SLOTS"))

@@ -108,6 +108,12 @@ def _wait_until_all_nodes_list_replicas(cluster: LocalCluster) -> None:
     """CLUSTER SLOTS omits a replica until the node has heard that it received something."""
     for primary in cluster.nodes[: cluster.primaries]:
         primary.call("FLUSHALL")
+        primary.wait_for_replicas()
+    # A new link starts with a ping, which would otherwise take up to half the node timeout.
+    for replica in cluster.nodes[cluster.primaries :]:
+        for node in cluster.nodes:
+            if node is not replica:
+                replica.call("DEBUG", "CLUSTERLINK", "KILL", "TO", node.node_id)
 
     def lists_replicas(node: Node) -> bool:
         ranges: Any = node.call("CLUSTER", "SLOTS")
