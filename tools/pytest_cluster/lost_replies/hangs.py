@@ -80,16 +80,24 @@ def _cancel_test_tasks(origins: Origins) -> Origin | None:
     An exception would only stop the event loop, and the test would continue in its next run.
     """
     found = None
-    for task in asyncio.all_tasks() if asyncio._get_running_loop() else ():
+    tasks = asyncio.all_tasks() if asyncio._get_running_loop() else set()
+    # anyio runs tests and fixtures in one task, and only replaces it if its caller is canceled.
+    anyio_callers = [task for task in tasks if _function_name(task) == "_call_in_runner_task"]
+    for task in tasks:
         stack: Stack = []
         coroutine: Any = task.get_coro()
         while frame := getattr(coroutine, "cr_frame", None):
             stack.insert(0, (frame, frame.f_lineno))
             coroutine = coroutine.cr_await
         if any(frame.f_code.co_name.startswith("test") for frame, _ in stack):
-            task.get_loop().call_soon_threadsafe(task.cancel)
+            for canceled in anyio_callers or [task]:
+                task.get_loop().call_soon_threadsafe(canceled.cancel)
             found = origins.summarize(stack)
     return found
+
+
+def _function_name(task: asyncio.Task[Any]) -> str:
+    return getattr(task.get_coro(), "__name__", "")
 
 
 def _stop_workers(earlier: set[Any], origins: Origins) -> None:
