@@ -156,7 +156,9 @@ def _state_of_indexes(node: MemoryNode) -> list[DecodedReply]:
 
 
 @pytest.mark.parametrize("family", WRITES)
-@pytest.mark.parametrize("scale", [1, pytest.param(30, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "scale", [1, pytest.param(30, marks=[pytest.mark.nightly, pytest.mark.timeout(1800)])]
+)
 def test_states_that_colliding_writes_reach_can_be_loaded_and_replicated(
     family: str, seed: int, rounds: int, scale: int
 ) -> None:
