@@ -16,7 +16,7 @@ from ..release.building import ZIG_COMMAND, run_command
 
 PYTHON_VERSION: Final = "3.14"
 #: Exact versions, because a new release may call a function that Wine lacks.
-_CONDA_PACKAGES: Final = (f"python=={PYTHON_VERSION}.7", "pip==26.2.1", "ucrt==10.0.26100.0")
+_CONDA_PACKAGES: Final = (f"python=={PYTHON_VERSION}.6", "pip==26.2.1", "ucrt==10.0.26100.0")
 _CONDA_PROGRAM: Final = "micromamba"
 _SITECUSTOMIZE_SOURCE: Final = Path(__file__).with_name("wine_workarounds.py")
 _BCRYPT_SHIM_SOURCE: Final = Path(__file__).with_name("bcryptprimitives.c")
