@@ -42,7 +42,8 @@ async def test_background_job_that_raises_ends_and_can_be_repeated(
     tmp_path: Path, broken: str, setting: str, request_bytes: bytes, success: str
 ) -> None:
     def log() -> str:
-        return (tmp_path / "log").read_text("utf-8")
+        path = tmp_path / "log"
+        return path.read_text("utf-8") if path.exists() else ""
 
     async with running_server(tmp_path, setting) as server:
         async with await connect(tmp_path) as client:
