@@ -75,7 +75,8 @@ def test_hits_are_served_in_the_calling_thread_and_see_every_invalidation(
             until_direct(lambda: value.get_many(rows), rows)
             rows[7] += 1
             invalidate(key)
-        assert value(7) == 3
+        # A load that closely follows a tag's invalidation isn't stored if the server replies late.
+        until_direct(lambda: value(7), 3)
         hits = value.stats.hits
         until_direct(lambda: value.explain(7)[1][:5], "fresh")
         assert value.stats.hits > hits
