@@ -7,16 +7,10 @@ import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
 
-from .clusters import new_cluster
+from .clusters import CLUSTER_KINDS, new_cluster
 
 if TYPE_CHECKING:
     from redis.cluster import RedisCluster
-
-CLUSTER_KINDS = [
-    "threads",
-    "processes",
-    pytest.param("redis", marks=pytest.mark.redis_server),
-]
 
 
 @pytest.fixture(params=CLUSTER_KINDS, scope="module")

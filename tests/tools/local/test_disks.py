@@ -1,6 +1,7 @@
 """With a full disk, each kind of node rejects writes or exits, and recovers when space is freed."""
 
 import gc
+from collections.abc import Iterator
 from itertools import count
 
 import pytest
@@ -12,8 +13,16 @@ from clustrio.tools.local.errors import NodeDownError, NodeStartError, NotSuppor
 from clustrio.tools.local.node import Node
 
 from ...support.admin_commands import run_admin
+from ...support.waiting import LONG_NODE_TIMEOUT_MS
+from .clusters import CLUSTER_KINDS, new_cluster
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=CLUSTER_KINDS, scope="module")
+def shared(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
+    with new_cluster(request.param, node_timeout_ms=LONG_NODE_TIMEOUT_MS) as cluster:
+        yield cluster
 
 
 @pytest.fixture
@@ -63,8 +72,7 @@ def test_bgsave_on_full_disk_rejects_writes_until_save_succeeds(
     cluster.wait_for(lambda: has_persistence_fields(node, rdb_last_bgsave_status="err"))
     assert write_error(node, key).startswith("MISCONF")
     assert node.call("GET", key) == b"value"
-    # On a busy machine, the check may also find a node that is briefly suspected of failing.
-    cluster.wait_for(lambda: problems_of(node) == [("disk", [node.address])])
+    assert problems_of(node) == [("disk", [node.address])]
     assert not write_error(cluster.nodes[1], key_owned_by(cluster.nodes[1], cluster)), (
         "its disk is its own"
     )
