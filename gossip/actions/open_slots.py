@@ -17,7 +17,7 @@ from attrs import evolve
 from ..model.slot_record import EMPTY_RECORD, marked_slots
 from ..model.state import Node, bitmap_to_mask, slots_in
 from ..model.turn import GossipTurn
-from ..protocol.messages import Header, NodeId
+from ..protocol.messages import Header, Heartbeat, NodeId, Placement
 
 
 def stop_claiming_migrating_slots(turn: GossipTurn) -> None:
@@ -76,6 +76,24 @@ def record_unowned_slots(turn: GossipTurn, former_slots: int) -> None:
     unowned = former_slots & ~state.assigned_slots & ~record.leaving_slots & ~record.arriving_slots
     if unowned and not turn.config.is_durable:
         turn.set_slot_record(evolve(record, unowned_slots=record.unowned_slots | unowned))
+
+
+def drop_unowned_slots_unless_migrating(turn: GossipTurn, sender: Node, message: Heartbeat) -> None:
+    """On a replica, drop the unowned slots if its primary reports that it has no migration.
+
+    That primary withholds nothing, so the slots have left this shard, for example with DELSLOTS. A
+    primary that does have a migration replaces the whole record when this replica syncs.
+    """
+    state = turn.state
+    header = message.header
+    is_our_primary = sender.node_id == state.myself.replica_of and not header.replica_of
+    if not is_our_primary or header.config_epoch < sender.config_epoch:
+        return
+    placements = (each for each in message.extensions if isinstance(each, Placement))
+    # Redis and Valkey send no placement, and never withhold slots.
+    if not sender.supports_data_history or any(not each.is_migrating for each in placements):
+        turn.set_slot_record(evolve(state.slot_record, unowned_slots=0))
+        turn.report_open_slots()
 
 
 def inherit_open_slots(turn: GossipTurn) -> None:

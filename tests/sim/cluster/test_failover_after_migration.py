@@ -656,9 +656,35 @@ def test_second_successor_leaves_a_slot_to_a_target_with_an_older_epoch_than_the
     assert cluster.missing_keys(shards.keys) == []
 
 
-def test_replica_that_has_missed_delslots_and_a_failover_leaves_the_slot_to_its_next_owner(
+def test_second_successor_leaves_a_slot_that_the_target_takes_while_the_voters_reply(
     simulate: SimulatedClusterFactory,
 ) -> None:
+    options = {"cluster_require_full_coverage": "no", "cluster_node_timeout": 3000}
+    shards = Shards(simulate, 2, 0, 0, 0, **options)
+    cluster = shards.cluster
+    source, first, second = shard_of(cluster, "{b}")
+    start_moving_slot(shards, "key-by-key", second)
+    shards.wait(lambda: record_of(first).leaving_slots)
+    take_over_without_claiming_slot(shards, first)
+    first.kill()
+    source.kill()
+    partition([shards.target], [second])
+    assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    for voter in cluster.nodes[2:4]:
+        shards.stall_bus(voter, 0.2, second)
+    cluster.run(0.02)
+    assert setslot(shards.target, "NODE", shards.target.node_id) == b"OK"
+    shards.keys.clear()
+    shards.write(shards.target)
+    cluster.run(1.5)
+    cluster.heal()
+    cluster.run(4)
+    cluster.client = cluster.new_client()
+    assert cluster.missing_keys(shards.keys) == []
+
+
+def miss_delslots_and_failover(simulate: SimulatedClusterFactory) -> tuple[Shards, Node]:
+    """Return a replica that has just found `SLOT` without an owner."""
     shards = Shards(simulate, 2, 0, 0, cluster_require_full_coverage="no")
     cluster = shards.cluster
     source, first, second = shard_of(cluster, "{b}")
@@ -674,11 +700,28 @@ def test_replica_that_has_missed_delslots_and_a_failover_leaves_the_slot_to_its_
     cluster.run(3)
     cluster.heal()
     shards.wait(lambda: record_of(second).unowned_slots)
+    return shards, second
+
+
+def test_replica_that_has_missed_delslots_and_a_failover_does_not_claim_the_slot(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards, second = miss_delslots_and_failover(simulate)
+    shards.wait(lambda: not record_of(second).is_unfinished)
+    assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    shards.cluster.run(2)
+    assert not second.owns_key("b")
+
+
+def test_replica_that_has_missed_delslots_and_a_failover_leaves_the_slot_to_its_next_owner(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards, second = miss_delslots_and_failover(simulate)
     assert shards.target.call("CLUSTER", "ADDSLOTS", SLOT) == b"OK"
     shards.write(shards.target)
     shards.wait(lambda: not record_of(second).is_unfinished)
     assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
-    cluster.run(2)
+    shards.cluster.run(2)
     shards.assert_ends_on(shards.target)
 
 
