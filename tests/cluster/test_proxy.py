@@ -7,18 +7,23 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+import trio
 import trustme
 
+from clustrio.node.cluster_client.topology import Topology
 from clustrio.node.commands import load_families
 from clustrio.node.dispatch.registry import Flag, declared_commands, walk_specs
+from clustrio.slots.address import Address
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.proxy.replaced_nodes import ReplacedNodeDetector
 from clustrio.tools.proxy.server import is_local_command
 
 from ..support.proxies import PROXY_COMMAND, proxy_environment, running_proxy, start_cluster
 from ..support.raw import RawClient, array, bulk, integer, simple
 from ..support.servers import client_of, start_clustrio
+from ..support.waiting import wait_until
 from .test_forwarding import KEYS, REQUESTS, check_script_errors_are_passed_through, parse_requests
 
 OK = simple("OK")
@@ -180,6 +185,25 @@ def test_proxy_connects_to_nodes_over_tls(tmp_path: Path) -> None:
             assert client.call("SET", "a", 1) == OK
             assert direct.call("GET", "a") == bulk("1")
     reserved.release()
+
+
+@pytest.mark.slow
+async def test_stopped_proxy_closes_the_connections_of_its_node_checks(
+    cluster: LocalCluster,
+) -> None:
+    node = cluster.nodes[0]
+    address = Address("127.0.0.1", node.port)
+    detector = ReplacedNodeDetector(Topology([address]), lambda: None, ("SETNAME", "checker"))
+
+    def is_connected() -> bool:
+        return "name=checker" in str(node.call("CLIENT", "LIST"))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(detector.run)
+        detector.is_silent_and_replaced(address)
+        await wait_until(is_connected)
+        nursery.cancel_scope.cancel()
+    await wait_until(lambda: not is_connected())
 
 
 @pytest.mark.slow

@@ -45,6 +45,13 @@ class ReplacedNodeDetector:
 
     async def run(self) -> None:
         """Check nodes on request, until cancelled."""
+        try:
+            await self._check_requested_nodes()
+        finally:
+            for link in self._links.values():
+                link.close()
+
+    async def _check_requested_nodes(self) -> None:
         while True:
             self._former_primaries |= self._topology.primaries
             if not self._nodes_to_check:
