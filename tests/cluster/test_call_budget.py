@@ -15,6 +15,7 @@ from clustrio.tools.dev.workloads.light_load import (
     LightLoad,
     write_certificates,
 )
+from clustrio.tools.local.system_load import core_count, load_average
 
 from ..support.platforms import IS_LINUX
 from ..support.waiting import wait_for
@@ -39,11 +40,14 @@ def test_primary_stays_within_its_budget_of_calls(tmp_path: Path) -> None:
     with ExitStack() as stack:
         nodes = LightLoad(stack, COMMAND, PRODUCTION_CLUSTER, tmp_path)
         nodes.fill()
-        # On a busy machine, a late heartbeat causes extra ticks, so one good attempt is enough.
-        assert any(calls_of_first_primary(nodes, 0) <= 800 for _ in range(10))
         # The replicas serve a fifth of the reads, which leaves the primary 700 requests per second.
-        # Subtracting an idle period leaves the cost of the requests, without those extra ticks.
+        # Subtracting an idle period leaves the cost of the requests, without the heartbeats.
         assert any(
             calls_of_first_primary(nodes, 860) - calls_of_first_primary(nodes, 0) <= 700
             for _ in range(5)
         )
+        # A late heartbeat causes extra ticks, so one good attempt is enough.
+        is_within_budget = any(calls_of_first_primary(nodes, 0) <= 800 for _ in range(10))
+        if not is_within_budget and load_average() > core_count():
+            pytest.skip("the machine is too busy to count the calls of an idle node")
+        assert is_within_budget
