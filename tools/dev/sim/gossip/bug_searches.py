@@ -156,7 +156,7 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "count_old_votes": BugSearch("votes", 40, CONCURRENT_ELECTION_OPTIONS),
     "count_replica_reports": BugSearch("failure", 10),
     "resend_fail_without_quorum": BugSearch("fail-message", 10),
-    "trust_old_promises": BugSearch("minority", 100, REPEATED_PARTITION_OPTIONS),
+    "trust_old_promises": BugSearch("minority", 300, REPEATED_PARTITION_OPTIONS),
     "serve_after_empty_restart": BugSearch("lost-writes", 10, EMPTY_RESTART_OPTIONS),
     "suspect_on_any_failure": BugSearch(
         "early",
