@@ -570,6 +570,8 @@ def test_second_successor_that_has_missed_a_migration_serves_the_withheld_slot(
 ) -> None:
     shards = Shards(simulate, 2, 0, 0, appendfsync="always")
     source, first, second = shard_of(shards.cluster, "{b}")
+    # FORCE is refused if a replica has no keys in the slots that its primary claims.
+    shards.cluster.write_keys(20)
     start_moving_slot(shards, method, second)
     shards.wait(lambda: record_of(first).leaving_slots)
     take_over_without_claiming_slot(shards, first)
@@ -631,7 +633,7 @@ def test_second_successor_leaves_a_withheld_slot_to_the_target_that_has_taken_it
 def test_second_successor_leaves_a_slot_to_a_target_with_an_older_epoch_than_the_source(
     simulate: SimulatedClusterFactory,
 ) -> None:
-    options = {"repl_timeout": 2, "repl_ping_replica_period": 1}
+    options = {"repl_timeout": 2, "repl_ping_replica_period": 1, "cluster_migration_barrier": 9}
     shards = Shards(simulate, 2, 0, 0, 0, cluster_require_full_coverage="no", **options)
     cluster = shards.cluster
     source, first, second = shard_of(cluster, "{b}")
@@ -647,7 +649,8 @@ def test_second_successor_leaves_a_slot_to_a_target_with_an_older_epoch_than_the
     shards.stall_data(first, second)
     assert first.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     shards.wait(lambda: second.primary is first)
-    assert record_of(second).unowned_slots
+    # With some seeds, the source has sent it an UPDATE about the target.
+    assert record_of(second).unowned_slots or second.gossip_state.owner_of(SLOT)
     first.kill()
     source.kill()
     assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
