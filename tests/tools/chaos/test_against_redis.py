@@ -38,13 +38,14 @@ def run_once(plan: Plan, server: str | None, logs: Path) -> Verdict:
     return check_history(history)
 
 
-def losses_from_earlier_failovers(ours: Verdict, theirs: Verdict) -> int:
-    """Count the extra writes lost in partitions during which only Clustrio completed a failover.
+def cost_of_earlier_failovers(ours: Verdict, theirs: Verdict) -> tuple[int, float]:
+    """Return the extra lost writes and outage of the partitions in which only Clustrio failed over.
 
     Both servers lose the last writes of a primary that they replace while it is cut off. Clustrio
     agrees on the failure sooner, as "Failover timing" in testing/local-clusters.md explains.
     """
     count = 0
+    outage_s = 0.0
     for effect, control in zip(ours.fault_effects, theirs.fault_effects, strict=True):
         has_waited = any(
             each.start_ms == effect.fault.start_ms and each.duration_s >= REGULAR_FAILOVER_MIN_S
@@ -56,7 +57,8 @@ def losses_from_earlier_failovers(ours: Verdict, theirs: Verdict) -> int:
         )
         if effect.fault.kind in PARTITION_FAULTS and has_waited and not has_redis_failed_over:
             count += max(0, effect.lost_writes - effect.forbidden_losses - control.lost_writes)
-    return count
+            outage_s += max(0.0, effect.outage_s - control.outage_s)
+    return count, outage_s
 
 
 def differences(plan: Plan, logs: Path) -> dict[str, str]:
@@ -67,7 +69,8 @@ def differences(plan: Plan, logs: Path) -> dict[str, str]:
         verdicts = [*pool.map(run_once, (plan, plan), servers, (logs / "ours", logs / "redis"))]
     ours, theirs = (each.stats for each in verdicts)
     extra_losses = ours.lost_writes - theirs.lost_writes
-    known_losses = losses_from_earlier_failovers(*verdicts) if plan.like_redis else 0
+    extra_outage_s = ours.unavailable_s - theirs.unavailable_s - ours.stalled_s
+    known_losses, known_s = cost_of_earlier_failovers(*verdicts) if plan.like_redis else (0, 0)
     lost = f"{ours.lost_writes} lost writes, and {theirs.lost_writes} on Redis"
     down = f"down for {ours.unavailable_s:.1f} s, and for {theirs.unavailable_s:.1f} s on Redis"
     print(f"{plan.name}, like_redis={plan.like_redis}: {lost}; {down}")
@@ -75,9 +78,11 @@ def differences(plan: Plan, logs: Path) -> dict[str, str]:
     if extra_losses > NOISE_WRITES:
         found["lost"] = lost
     if extra_losses - known_losses > NOISE_WRITES:
-        found["unexplained"] = lost
-    if ours.unavailable_s > theirs.unavailable_s + NOISE_S + ours.stalled_s:
+        found["unexplained loss"] = lost
+    if extra_outage_s > NOISE_S:
         found["down"] = down
+    if extra_outage_s - known_s > NOISE_S:
+        found["unexplained outage"] = down
     return found
 
 
@@ -98,10 +103,10 @@ def test_random_plan_costs_no_more_than_on_redis(plan_seed: int, tmp_path: Path)
     if found := lasting_differences(plan, tmp_path / "default"):
         like_redis = evolve(plan, like_redis=True)
         remaining = lasting_differences(like_redis, tmp_path / "like-redis")
-        known_loss = remaining.pop("lost", None)
+        known = [remaining.pop(kind) for kind in ("lost", "down") if kind in remaining]
         assert not remaining, f"see the logs and histories in {tmp_path}"
-        if known_loss:
+        if known:
             page = '"Failover timing" in testing/local-clusters.md'
-            pytest.xfail(f"even with like_redis, {known_loss}; see {page}")
+            pytest.xfail(f"even with like_redis, {known[0]}; see {page}")
         page = '"What a quick failover can cost" in learn/failover.md'
         pytest.xfail(f"{found.get('lost') or found['down']}; see {page}")
