@@ -649,8 +649,10 @@ def test_second_successor_leaves_a_slot_to_a_target_with_an_older_epoch_than_the
     shards.stall_data(first, second)
     assert first.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     shards.wait(lambda: second.primary is first)
-    # With some seeds, the source has sent it an UPDATE about the target.
-    assert record_of(second).unowned_slots or second.gossip_state.owner_of(SLOT)
+    # With some seeds, an UPDATE from the source has already named the target as the owner.
+    owner = second.gossip_state.owner_of(SLOT)
+    knows_target = owner is not None and owner.node_id == shards.target.node_id
+    assert record_of(second).unowned_slots or knows_target
     first.kill()
     source.kill()
     assert second.call("CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
