@@ -1,5 +1,6 @@
 """A cached function behaves like the function itself, and the common cases need no setup."""
 
+import builtins
 import inspect
 import pickle
 import signal
@@ -14,7 +15,7 @@ from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import anyio
@@ -32,6 +33,9 @@ from clustrio.tools.cache.connections.urls import parse_url
 
 from ...support.servers import start_clustrio
 from ...support.waiting import wait_for
+
+if TYPE_CHECKING:
+    from fractions import Fraction
 from .polling import identity
 
 pytestmark = pytest.mark.slow
@@ -156,6 +160,14 @@ def test_cache_decorator_preserves_name_docstring_and_signature(memory: Cache) -
             assert inspect.iscoroutinefunction(cached) == (function is identity)
 
 
+def test_cached_function_has_signature_if_type_is_only_imported_for_checking(memory: Cache) -> None:
+    @memory.of("price:{amount}", ttl="1h")
+    def price(amount: Fraction) -> int:
+        return 1
+
+    assert [*inspect.signature(price).parameters] == ["amount"]
+
+
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_cache_connects_on_first_use_in_each_event_loop(url: str, backend: str) -> None:
     value = Cache(url, timeout="1m").of(backend + ":{id}", ttl="1h")(identity)
@@ -236,6 +248,20 @@ def test_cache_key_reflects_ordered_dict_order_and_unset_model_fields() -> None:
     key: Any = square.key
     assert key(OrderedDict(price=1, name=1)) != key(OrderedDict(name=1, price=1))
     assert key(Filter()) != key(Filter(color=None))
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="frozendict is new in Python 3.15")
+def test_frozendict_works_as_argument_and_as_result(memory: Cache) -> None:
+    frozendict = vars(builtins)["frozendict"]
+    noon = datetime(2030, 1, 1, 12, tzinfo=timezone(timedelta(hours=2)))
+
+    @memory.of(ttl="1h")
+    def schedule(hours: object) -> frozendict[str, datetime]:  # type: ignore[valid-type]
+        return frozendict(lunch=noon)  # type: ignore[no-any-return]
+
+    for hours in (frozendict(a=1, b=2), frozendict(b=2, a=1), frozendict(a=2, b=1)):
+        assert repr(schedule(hours)) == repr(frozendict(lunch=noon))
+    assert schedule.stats.loads == 2
 
 
 def test_local_copy_is_not_reused_after_argument_is_mutated(memory: Cache) -> None:

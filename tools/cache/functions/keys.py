@@ -6,6 +6,7 @@ Strings that look like a value of another type are quoted, since a user could be
 Collections and models are replaced by a hash of their contents.
 """
 
+import builtins
 import dataclasses
 import inspect
 import re
@@ -29,6 +30,11 @@ import attrs
 import msgspec
 from attrs import frozen
 
+#: `frozendict` is new in Python 3.15, and isn't a subclass of `dict`.
+DICT_TYPES: Final[tuple[type[Mapping[object, object]], ...]] = (
+    dict,
+    getattr(builtins, "frozendict", dict),
+)
 #: Types whose str() fully identifies the value. For other objects, it may contain a memory address
 #: or omit part of the state.
 _TYPES_WITH_UNIQUE_STR: Final = (str, int, float, Decimal, UUID, date, time, Enum, type(None))
@@ -180,6 +186,8 @@ def _canonical_form(value: typing.Any) -> object:
     elif isinstance(value, dict):
         # The `items` of Django's QueryDict only include the last value of each key.
         parts = sorted(map(_canonical_form, dict.items(value)), key=repr)
+    elif isinstance(value, DICT_TYPES):
+        parts = sorted(map(_canonical_form, value.items()), key=repr)
     elif hasattr(value, "__pydantic_private__"):
         # `exclude_unset` tells a default from the same value that was passed explicitly.
         parts = _canonical_form((dict(value), value.model_fields_set, value.__pydantic_private__))
