@@ -48,6 +48,9 @@ COMPILE := CLUSTRIO_PURE=0 $(BIN)/python setup.py --quiet build_ext --inplace
 # Compares digests rather than timestamps, so that editing a comment doesn't trigger a build.
 IS_COMPILED := CLUSTRIO_PURE=0 $(BIN)/python -W ignore -c \
 	'from clustrio.node.core import IS_COMPILED; raise SystemExit(not IS_COMPILED)' 2>/dev/null
+# A core that exists must work. If it doesn't, this fails and prints the reason.
+VERIFY_CORE := [ ! -f node/core/compiled.abi3.so ] || CLUSTRIO_PURE=0 $(BIN)/python \
+	-W error::RuntimeWarning -c "import clustrio.node.core.compiled"
 DIGEST := $(BIN)/python -P node/core/inputs.py
 HAS_FAILED = [ -f $(FAILED) ] && [ "$$(cat $(FAILED))" = "$$($(DIGEST))" ]
 # If the core can't be compiled, this fails and leaves the reason in a shell variable.
@@ -69,6 +72,10 @@ COVERAGE_TESTS ?= tests/gossip tests/slots tests/sim/cluster \
 PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/node/durable/raft/test_hunts.py tests/tools/sentinel/test_sim.py
 # The other packages with which our pytest plugin is tested.
 PLUGIN_TEST_PACKAGES := fakeredis freezegun pytest-asyncio pytest-redis rq
+# The tests of `make test-versions`. Together, they use each dependency.
+VERSION_TESTS := $(addprefix tests/,node/runtime node/extensions test_one_cluster.py) \
+	$(addprefix tests/tools/,cli pytest_cluster) \
+	$(patsubst %,tests/tools/cache/test_%.py,blocking django_transactions functions)
 EARLIER := build/earlier
 EARLIER_PIP := $(EARLIER)/venv/bin/python -m pip --quiet --disable-pip-version-check install
 MYPY := MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio
@@ -88,7 +95,7 @@ PYTEST_COMPRESSED := $(BIN)/python -m pytest -n 2 --dist worksteal --compress-va
 	tests/fuzz/test_snapshots.py tests/node/persistence/test_snapshot.py
 
 .DEFAULT_GOAL := help
-.PHONY: help install core up test test-all test-servers test-slow test-compressed test-pure
+.PHONY: help install core compile up test test-all test-servers test-slow test-compressed test-pure
 .PHONY: test-sanitized test-portable test-nightly test-shuffled test-langchain test-kubernetes
 .PHONY: test-upgrade test-windows mutants soak coverage check format bench instructions docs lock
 .PHONY: playwright check-platforms test-setups test-versions test-oldest test-newest collect release clean
@@ -129,9 +136,13 @@ $(RUNTIME): $(BUILD_TOOLS) pyproject.toml setup.py $(LOCKS)/base.txt $(LOCKS)/al
 	@ln -sfn ../.. $(SOURCE_LINK)
 	@touch $@
 
+core: compile $(RUNTIME)
+	@$(VERIFY_CORE) || { \
+		echo "the compiled core can't be imported: run 'make clean' and 'make install'" >&2; exit 1; }
+
 # Always runs, because only node/core/inputs.py has the list of the core's inputs. The first build
 # can start while the other packages are being installed.
-core: $(if $(wildcard node/core/*.so),$(RUNTIME),$(BUILD_TOOLS))
+compile: $(if $(wildcard node/core/*.so),$(RUNTIME),$(BUILD_TOOLS))
 	@if $(IS_COMPILED); then :; \
 	elif $(CAN_COMPILE); then \
 		echo "compiling the core; this takes a minute or two"; \
@@ -161,10 +172,12 @@ $(PLAYWRIGHT): $(STAMP) $(LOCKS)/browser.txt
 up: $(RUNTIME) ## start a local cluster and display its status (UP_ARGUMENTS='--primaries 5')
 	@if $(IS_COMPILED); then :; \
 	elif $(HAS_FAILED); then \
-		echo "using the slower pure-Python core because compilation failed; run 'make install' to retry"; \
+		echo "using the slower pure-Python core because compilation failed; see $(VENV)/compiled.log"; \
+		echo "run 'make install' to retry"; \
 	elif rm -f node/core/*.so && $(CAN_COMPILE); then \
 		echo "compiling the core in the background; servers started after it finishes will use less CPU"; \
-		nohup sh -c 'digest=$$($(DIGEST)); $(COMPILE) || echo $$digest >$(FAILED)' >$(VENV)/compiled.log 2>&1 & \
+		nohup sh -c 'digest=$$($(DIGEST)); $(COMPILE) && { $(VERIFY_CORE); } || echo $$digest >$(FAILED)' \
+			>$(VENV)/compiled.log 2>&1 & \
 	else \
 		$(REPORT_PURE_CORE); \
 	fi
@@ -219,18 +232,20 @@ test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the 
 test-shuffled: install playwright ## run all tests with a new seed for their order
 	$(PYTEST) --shuffle $(shell date +%s) $(PYTEST_ARGUMENTS)
 
-test-versions: test-oldest test-newest ## test with the oldest and newest pytest, trio, redis-py and Django
+test-versions: test-oldest test-newest ## test with the oldest and the newest dependencies
 
-# The oldest versions are the lower bounds in pyproject.toml. These environments aren't locked.
-test-oldest: PINS = $(shell grep -oE '"(django|pytest|redis|trio)>=[0-9.]+"' pyproject.toml | tr '>' =)
+# These environments aren't locked. The test tools and frameworks are installed second, which keeps
+# the versions that the first step has chosen. redis-py has no bound, so this names an old version.
+test-oldest: RESOLUTION = --resolution lowest-direct --only-binary :all: 'redis>=5' \
+	$(shell grep -oE '"django>=[0-9.]+"' pyproject.toml)
 test-oldest test-newest: $(UV) core
 	@$(UV) venv --quiet --clear --python $(BIN)/python build/$@
-	CLUSTRIO_PURE=1 $(UV) pip install --quiet --python build/$@ --editable '.[all]' --group quick \
-		$(PLUGIN_TEST_PACKAGES) django flask $(PINS)
-	@$(UV) pip freeze --python build/$@ | grep -E '^(django|pytest|redis|trio)=='
+	CLUSTRIO_PURE=1 $(UV) pip install --quiet --python build/$@ --editable '.[all]' $(RESOLUTION)
+	@$(UV) pip freeze --quiet --python build/$@ --exclude-editable | tee build/$@/chosen.txt
+	$(UV) pip install --quiet --python build/$@ --constraints build/$@/chosen.txt --group quick \
+		$(PLUGIN_TEST_PACKAGES) django flask
 	build/$@/bin/python -m pytest -n $(WORKERS) --dist worksteal -m 'not nightly' \
-		tests/tools/pytest_cluster tests/node/runtime tests/test_one_cluster.py \
-		tests/tools/cache/test_django_transactions.py $(PYTEST_ARGUMENTS)
+		$(VERSION_TESTS) $(PYTEST_ARGUMENTS)
 
 test-setups: $(TEST_TOOLS) ## run `make up` and `make test` in fresh copies; needs micromamba (SETUPS_ARGUMENTS=--help)
 	$(BIN)/python -m clustrio.tools.dev.release.setups $(SETUPS_ARGUMENTS)
