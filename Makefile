@@ -236,7 +236,7 @@ test-versions: test-oldest test-newest ## test with the oldest and the newest de
 
 # These environments aren't locked. The test tools and frameworks are installed second, which keeps
 # the versions that the first step has chosen. redis-py has no bound, so this names an old version.
-test-oldest: RESOLUTION = --resolution lowest-direct --only-binary :all: 'redis>=5' \
+test-oldest: RESOLUTION = --resolution lowest-direct 'redis>=5.3' \
 	$(shell grep -oE '"django>=[0-9.]+"' pyproject.toml)
 test-oldest test-newest: $(UV) core
 	@$(UV) venv --quiet --clear --python $(BIN)/python build/$@

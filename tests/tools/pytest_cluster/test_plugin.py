@@ -363,7 +363,7 @@ def test_plugin_flushes_external_cluster_between_tests(
 def test_invalid_plugin_option_raises_descriptive_usage_error(
     pytester: pytest.Pytester, option: tuple[str, str], complaint: str
 ) -> None:
-    config = pytester.parseconfig(*option)
+    config = pytester.parseconfig("-p", "no:asyncio", *option)
     with pytest.raises(pytest.UsageError, match=re.escape(complaint)):
         new_cluster(config, FactoryArguments())
 
