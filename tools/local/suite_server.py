@@ -2,11 +2,15 @@
 
 import contextlib
 from collections.abc import Iterator, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from ...node.platforms import connecting
 from .errors import PortInUseError
 from .ports import HOST
+
+if TYPE_CHECKING:
+    from .cluster import LocalCluster
+    from .server import Server
 
 #: Set to the server's URL, so that `pytest --clustrio` in a child process, such as a pytest-xdist
 #: worker, uses that server instead of starting another one on the same port.
@@ -17,42 +21,25 @@ _CONNECT_TIMEOUT_S: Final = 1.0
 
 
 @contextlib.contextmanager
-def suite_server(
-    port: int, *, is_cluster: bool, directives: Mapping[str, str], uses_threads: bool = False
-) -> Iterator[dict[str, str]]:
-    """Run a server or a cluster, and yield the environment variables that point to it.
+def suite_server(port: int, directives: Mapping[str, str]) -> Iterator[Server]:
+    """Run a standalone server.
 
     Port 0 picks a free port. Raises PortInUseError if anything else listens on the port.
-    `uses_threads` runs the nodes of a cluster in this process.
     """
     reject_port_in_use(port)
+    from .server import Server
+
+    with Server(port=port, options={"bind": f"{HOST} -::1", **directives}) as server:
+        yield server
+
+
+def set_following_frozen_time(servers: Server | LocalCluster, *, is_on: bool) -> None:
+    """Choose whether the nodes in this process notice a frozen clock, until they restart."""
     from .threads import running_nodes
 
-    other_nodes = set(running_nodes)
-    options = {"bind": f"{HOST} -::1", **directives}
-    with contextlib.ExitStack() as stack:
-        if is_cluster:
-            from .cluster import PROCESSES_MODE, THREADS_MODE, LocalCluster
-            from .internal_options import InternalOptions
-
-            # Replicas would be of no use, because no node of this cluster ever fails.
-            cluster = LocalCluster(
-                replicas=0,
-                mode=THREADS_MODE if uses_threads else PROCESSES_MODE,
-                port=port or None,
-                node_timeout_ms=15_000,
-                options=options,
-                _internal=InternalOptions(uses_relay=False),
-            )
-            url = stack.enter_context(cluster).url
-        else:
-            from .server import Server
-
-            url = stack.enter_context(Server(port=port, options=options)).url
-        # The suite was written for a Redis server, which doesn't notice a frozen clock.
-        for node in running_nodes - other_nodes:
-            node.run_in_thread(lambda server: server.ignore_frozen_time())
-        yield {"REDIS_URL": url, RUN_URL_ENV_VAR: url}
+    for node in list(running_nodes):
+        if node.directory.is_relative_to(servers.directory):
+            node.run_now_or_on_resume(lambda server: server.set_following_frozen_time(is_on))
 
 
 def reject_port_in_use(port: int) -> None:

@@ -7,20 +7,18 @@ A cluster is started once per session, or once per worker with pytest-xdist. Bef
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import closing
 from typing import TYPE_CHECKING, Protocol
 
 import pytest
 
+from .clusters import run_cluster
 from .isolation import Isolation
 from .settings import (
     TEST_CLUSTER_STASH_KEY,
-    TIMELINES_KEY,
     FactoryArguments,
     get_bool_setting,
     get_int_setting,
     get_setting,
-    new_cluster,
 )
 
 if TYPE_CHECKING:
@@ -77,16 +75,7 @@ def redis_cluster_proc(
     @pytest.fixture(scope="session")
     def cluster_fixture(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
         """A running clustrio.LocalCluster, shared by the whole test session."""
-        from .timeline import Timeline
-
-        # `with cluster` would report a crash again, although it has already failed a test.
-        cluster = new_cluster(request.config, arguments).start()
-        with closing(cluster), Timeline(cluster) as timeline:
-            timelines = request.config.stash.setdefault(TIMELINES_KEY, [])
-            timelines.append(timeline)
-            Isolation.of(request).manage(cluster)
-            yield cluster
-            timelines.remove(timeline)
+        yield from run_cluster(request, arguments)
 
     return cluster_fixture
 

@@ -5,6 +5,9 @@ their faults are removed and that fixture's keys are restored. That isn't enough
 changed more than keys, or if the next test doesn't use that fixture. The fixture is then torn down
 before the reset, and pytest sets it up again for the next test that requests it.
 
+The server of `--clustrio` also serves tests that request no fixture. Those tests never cause a
+reset, but they mustn't see the faults or the clock of an earlier test.
+
 These hooks run in every project that has Clustrio installed, so they only use pytest's public API
 until one of our servers is running.
 """
@@ -12,6 +15,7 @@ until one of our servers is running.
 from __future__ import annotations
 
 import contextlib
+import os
 import warnings
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
@@ -19,7 +23,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 import pytest
 
 if TYPE_CHECKING:
+    from ..local.cluster import LocalCluster
     from ..local.resetting import Changes
+    from ..local.server import Server
     from .fixture_data import FixtureData
 
 #: pytest 8.0 doesn't export this class.
@@ -39,6 +45,22 @@ class Servers(Protocol):
     def find_crash(self) -> Exception | None: ...
 
     def count_changes(self) -> Changes: ...
+
+
+@contextlib.contextmanager
+def cleanup_in_this_process() -> Iterator[contextlib.ExitStack]:
+    """Yield an exit stack that a forked child doesn't unwind, so the parent keeps its servers."""
+    pid = os.getpid()
+    with contextlib.ExitStack() as stack:
+        try:
+            yield stack
+        finally:
+            if os.getpid() != pid:
+                _inherited_stacks.append(stack.pop_all())
+
+
+#: If these were garbage collected, the `finally` blocks of their context managers would still run.
+_inherited_stacks: Final[list[contextlib.ExitStack]] = []
 
 
 class _SharedServers:
@@ -88,20 +110,31 @@ class _SharedServers:
                 if not self.servers.find_crash():
                     warnings.warn(pytest.PytestWarning(str(failure)), stacklevel=1)
 
-    def restore(self, used: set[_Definition]) -> None:
+    def prepare(self, used: set[_Definition]) -> None:
+        """Get the servers ready for a test that uses these fixtures."""
+        self._restore(used)
+
+    def tear_down_data_fixtures(self) -> None:
+        """Tear down the fixtures that have stored data. pytest sets them up again when needed."""
+        data_fixtures = self._data_fixtures
+        self._data_fixtures = {}
+        self._has_leftovers = False
+        with contextlib.ExitStack() as stack:
+            for definition, request in data_fixtures.items():
+                # pytest has no public way to tear a fixture down early.
+                stack.callback(definition.finish, request)
+
+    def _restore(self, used: set[_Definition]) -> None:
         """Remove what earlier tests have left behind, for a test that uses these fixtures."""
         if self._data_fixtures:
             self.heal()
             if not self._has_leftovers and used >= {*self._data_fixtures} and self._restore_keys():
                 return
         self.connections.close()
-        with contextlib.ExitStack() as stack:
-            stack.callback(self._reset)
-            for definition, request in self._data_fixtures.items():
-                # pytest has no public way to tear a fixture down early.
-                stack.callback(definition.finish, request)
-            self._data_fixtures = {}
-            self._has_leftovers = False
+        try:
+            self.tear_down_data_fixtures()
+        finally:
+            self._reset()
 
     def _restore_keys(self) -> bool:
         """Restore the fixtures' keys. Return False if that fails or isn't sufficient."""
@@ -133,7 +166,7 @@ class _SharedServers:
     def discard_unusable_data(self, active: set[_Definition]) -> None:
         """Tear down the fixtures whose data can't be shared any longer, if there are any."""
         if self._data_fixtures:
-            self.restore(active)
+            self._restore(active)
 
     @contextlib.contextmanager
     def watching(
@@ -154,6 +187,39 @@ class _SharedServers:
                 self._save_keys(after)
 
 
+class _ApplicationServers(_SharedServers):
+    """The server or cluster at REDIS_URL, which tests can also use without a fixture."""
+
+    servers: Server | LocalCluster
+
+    def __init__(self, servers: Server | LocalCluster, fixture_name: str) -> None:
+        super().__init__(servers)
+        self.fixture_name = fixture_name
+        #: Whether the latest tests have used the fixture.
+        self._is_prepared = False
+
+    def prepare(self, used: set[_Definition]) -> None:
+        from ..local.suite_server import set_following_frozen_time
+
+        self._is_prepared = True
+        super().prepare(used)
+        set_following_frozen_time(self.servers, is_on=True)
+
+    def release(self, active: set[_Definition]) -> None:
+        """Get the servers ready for code that doesn't use the fixture, keeping data if possible."""
+        from ..local.suite_server import set_following_frozen_time
+
+        if not self._is_prepared:
+            return
+        self._is_prepared = False
+        if self.servers.has_lasting_faults or self.servers.find_crash():
+            self._restore(used=set())
+        else:
+            self.heal()
+            self.discard_unusable_data(active)
+        set_following_frozen_time(self.servers, is_on=False)
+
+
 class Isolation:
     """The hooks that keep one test from affecting the next."""
 
@@ -169,6 +235,10 @@ class Isolation:
         self._prepared: list[Servers] = []
         #: Whether the current test or one of its function-scoped fixtures has started to run.
         self._has_test_started = False
+        self._application: _ApplicationServers | None = None
+        #: The process that has started the servers, and the requests that their fixtures received.
+        self._pid = os.getpid()
+        self._requests: dict[_Definition, Any] = {}
 
     @staticmethod
     def of(request: pytest.FixtureRequest) -> Isolation:
@@ -179,6 +249,10 @@ class Isolation:
         """Restore the value of the fixture that is being set up, before each test that uses it."""
         self._new_servers = servers
 
+    def manage_application_servers(self, servers: Server | LocalCluster, fixture_name: str) -> None:
+        """Keep the servers at REDIS_URL usable for the tests that don't request their fixture."""
+        self._application = _ApplicationServers(servers, fixture_name)
+
     def prepare(self, request: pytest.FixtureRequest, name: str) -> Any:
         """Return the value of a fixture, after restoring it unless that was done for this test."""
         servers = request.getfixturevalue(name)
@@ -188,6 +262,13 @@ class Isolation:
             self._prepared.append(servers)
             servers.reset()
         return servers
+
+    def _state_of(self, servers: Servers) -> _SharedServers:
+        """Return the state of some servers, which is new unless they are already being managed."""
+        for shared in (*self._shared.values(), self._application):
+            if shared is not None and shared.servers is servers:
+                return shared
+        return _SharedServers(servers)
 
     def _fixtures_named(self, names: list[str]) -> set[_Definition]:
         """Return the running fixtures that these names refer to in the current test."""
@@ -215,7 +296,7 @@ class Isolation:
                 used = self._fixtures_named(getattr(user, "fixturenames", []))
                 if definition in used:
                     self._prepared.append(shared.servers)
-                    shared.restore(self._without_outdated(used))
+                    shared.prepare(self._without_outdated(used))
 
     def _before_teardown(self, definition: _Definition) -> None:
         """Give a fixture with a wider scope working servers for its teardown.
@@ -223,6 +304,7 @@ class Isolation:
         Healing after every test would restart killed nodes twice, because the reset does so too.
         """
         self._active.pop(definition, None)
+        self._requests.pop(definition, None)
         if (own := self._shared.pop(definition, None)) is None:
             for shared in self._shared.values():
                 shared.heal()
@@ -230,19 +312,38 @@ class Isolation:
             own.connections.close()
             own.report_crash()
 
+    def _forget_inherited_servers(self) -> None:
+        """Make pytest set the servers up again in a forked child, which lacks their threads."""
+        inherited = self._shared
+        self._shared = {}
+        self._application = None
+        self._pid = os.getpid()
+        for definition, shared in reversed(inherited.items()):
+            shared.tear_down_data_fixtures()
+            if definition in self._requests:
+                definition.finish(self._requests[definition])
+
     @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_teardown(self) -> Generator[None]:
+    def pytest_runtest_teardown(self, nextitem: pytest.Item | None) -> Generator[None]:
         __tracebackhide__ = True
         for shared in self._shared.values():
             shared.may_have_faults |= shared.servers in self._prepared
-        yield
-        for shared in self._shared.values():
-            shared.report_crash()
+        try:
+            yield
+            for shared in self._shared.values():
+                shared.report_crash()
+        finally:
+            # The next test's setup would be too late, because it may run in a forked child.
+            next_names = getattr(nextitem, "fixturenames", [])
+            if self._application is not None and self._application.fixture_name not in next_names:
+                self._application.release({*self._active})
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> Generator[None]:
         """Restore the servers before any of the test's fixtures can use them."""
         __tracebackhide__ = True
+        if self._pid != os.getpid():
+            self._forget_inherited_servers()
         previous = self._prepared
         self._prepared = []
         self._has_test_started = False
@@ -276,12 +377,13 @@ class Isolation:
         if is_from_factory or (
             request.fixturename in _DEFAULT_FIXTURE_NAMES and hasattr(value, "count_changes")
         ):
-            known = [each for each in self._shared.values() if each.servers is value]
-            self._shared[fixturedef] = known[0] if known else _SharedServers(value)
+            is_known = any(each.servers is value for each in self._shared.values())
+            self._shared[fixturedef] = self._state_of(value)
+            self._requests[fixturedef] = request
             self._prepared.append(value)
-            if not (is_from_factory or known):
+            if not (is_from_factory or is_known):
                 # Otherwise, only the first test would see what an overriding fixture has stored.
-                value.reset()
+                self._shared[fixturedef].prepare(used=set())
         if request.scope != "function" or fixturedef in self._shared:
             self._active[fixturedef] = getattr(request, "param", None)
             request.addfinalizer(lambda: self._before_teardown(fixturedef))

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from . import factories, sentinels, session_server, standalone
+from . import clusters, factories, node_timeouts, sentinels, session_server, standalone
 from .isolation import ISOLATION_KEY, Isolation
 from .lost_replies import options as lost_replies
 from .rewriting import NoRewriteFinder
 from .settings import TEST_CLUSTER_STASH_KEY, TIMELINES_KEY, add_settings
+from .usage_errors import UsageErrors
 
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
@@ -25,7 +26,7 @@ redis_server_proc = standalone.redis_server_proc
 redis_server = standalone.redis_server
 redis_client = standalone.redis_client
 async_redis_client = standalone.async_redis_client
-redis_cluster_proc = factories.redis_cluster_proc()
+redis_cluster_proc = clusters.redis_cluster_proc
 redis_cluster_noproc = factories.redis_cluster_noproc()
 redis_cluster = factories.redis_cluster()
 redis_cluster_url = factories.redis_cluster_url()
@@ -68,6 +69,10 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[ISOLATION_KEY] = Isolation()
     config.pluginmanager.register(config.stash[ISOLATION_KEY])
+    config.pluginmanager.register(UsageErrors(config))
+    config.pluginmanager.register(node_timeouts.NodeTimeoutSummary(config))
+    if session_server.is_requested(config.option):
+        config.pluginmanager.register(session_server.SessionServerHooks(config))
     lost_replies.add_marker(config)
     if lost_replies.is_enabled(config.option):
         from .lost_replies.runner import FaultRunner
@@ -106,11 +111,12 @@ def register_async_fixtures(config: pytest.Config) -> None:
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add a timeline of the cluster to the report of a failed test."""
+    """Add a cluster's node timeout to a test's report, and its timeline if the test has failed."""
     report = yield
-    if report.when == "call" and report.failed and call.excinfo is not None:
-        for timeline in item.config.stash.get(TIMELINES_KEY, []):
-            if _uses_cluster(item, timeline.cluster):
+    for timeline in item.config.stash.get(TIMELINES_KEY, []):
+        if report.when == "call" and _uses_cluster(item, timeline.cluster):
+            node_timeouts.add_to_report(report, timeline.cluster)
+            if report.failed and call.excinfo is not None:
                 report.sections.append(timeline.report_section(item, call.excinfo))
     return report
 

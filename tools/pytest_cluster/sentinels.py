@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from .isolation import Isolation
+from .isolation import Isolation, cleanup_in_this_process
 from .settings import get_bool_setting
 
 if TYPE_CHECKING:
@@ -37,14 +37,16 @@ def redis_sentinel_proc(
         from ..local.sentinel import LocalSentinel
         from ..local.server_process import CLUSTRIO_SERVER_COMMAND
 
-        with LocalSentinel(
+        servers = LocalSentinel(
             replicas,
             sentinels,
             name=name,
             down_after_ms=down_after_ms,
             server=executable or CLUSTRIO_SERVER_COMMAND,
             options=options,
-        ) as servers:
+        )
+        with cleanup_in_this_process() as stack:
+            stack.enter_context(servers)
             Isolation.of(request).manage(servers)
             yield servers
 

@@ -6,7 +6,10 @@ Factory arguments override the command line, which overrides the ini file. The o
 
 from __future__ import annotations
 
+import argparse
+import contextlib
 import shlex
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import pytest
@@ -39,6 +42,8 @@ SETTING_DEFINITIONS: Final = (
 TIMELINES_KEY: Final = pytest.StashKey[list["Timeline"]]()
 #: The cluster that a test's client fixtures use.
 TEST_CLUSTER_STASH_KEY: Final = pytest.StashKey[object]()
+#: The command line of a session with `--clustrio`, which needs it before `config.option` is set.
+EARLY_OPTIONS_KEY: Final = pytest.StashKey[argparse.Namespace]()
 _BOOLEAN_VALUES: Final = {
     "yes": True,
     "true": True,
@@ -49,10 +54,14 @@ _BOOLEAN_VALUES: Final = {
 }
 
 
+def _option_name(name: str) -> str:
+    return f"--{_SETTING_NAME_PREFIX}{name}".replace("_", "-")
+
+
 def add_settings(parser: pytest.Parser) -> None:
     group = parser.getgroup("clustrio", "Redis cluster fixtures")
     for name, default, text in SETTING_DEFINITIONS:
-        option = f"--{_SETTING_NAME_PREFIX}{name}".replace("_", "-")
+        option = _option_name(name)
         shown = f"{text} [{default}]" if default else text
         group.addoption(option, dest=_SETTING_NAME_PREFIX + name, default=None, help=shown)
         parser.addini(_SETTING_NAME_PREFIX + name, text, default=default)
@@ -72,9 +81,22 @@ class FactoryArguments(NamedTuple):
     seed: int | None = None
 
 
+def _command_line(config: pytest.Config) -> argparse.Namespace:
+    return config.stash.get(EARLY_OPTIONS_KEY, config.option)
+
+
+def given_cluster_options(config: pytest.Config) -> list[str]:
+    """Return the names of the `--redis-cluster-x` options that are on the command line."""
+    return [
+        _option_name(name)
+        for name, _, _ in SETTING_DEFINITIONS
+        if getattr(config.option, _SETTING_NAME_PREFIX + name) is not None
+    ]
+
+
 def get_setting(config: pytest.Config, name: str) -> str:
     """Return the value of a setting as a string, which is empty if it is unset."""
-    value = config.getoption(_SETTING_NAME_PREFIX + name)
+    value = getattr(_command_line(config), _SETTING_NAME_PREFIX + name)
     return str(config.getini(_SETTING_NAME_PREFIX + name) if value is None else value)
 
 
@@ -106,24 +128,41 @@ def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> LocalClus
         return choose(own, name) if get_setting(config, name) else own
 
     server = arguments.executable or get_setting(config, "exec") or None
-    needs_threads = server is None and lost_replies.is_enabled(config.option)
+    needs_threads = server is None and lost_replies.is_enabled(_command_line(config))
     default_mode = THREADS_MODE if needs_threads else None
+    directives = (
+        _directives_from_settings(config) if arguments.options is None else arguments.options
+    )
+    node_timeout_ms = choose_optional(arguments.node_timeout_ms, "node_timeout")
+    if (directive := str(directives.get("cluster-node-timeout", ""))).isdigit():
+        # The nodes obey the directive, so the summary must report its value.
+        node_timeout_ms = int(directive)
     return LocalCluster(
         choose(arguments.primaries, "primaries"),
         choose(arguments.replicas, "replicas"),
         mode=arguments.mode or get_setting(config, "mode") or default_mode,
         server=server,
         mix=get_bool_setting(config, "mix") if arguments.mix is None else arguments.mix,
-        port=choose_optional(arguments.port, "port"),
-        node_timeout_ms=choose_optional(arguments.node_timeout_ms, "node_timeout"),
+        port=choose_optional(arguments.port, "port") or None,
+        node_timeout_ms=node_timeout_ms,
         like_redis=get_bool_setting(config, "like_redis"),
         seed=choose_optional(arguments.seed, "seed"),
-        options=_directives_from_settings(config)
-        if arguments.options is None
-        else arguments.options,
+        options=directives,
         start_timeout_s=get_int_setting(config, "start_timeout"),
         _internal=InternalOptions(reports_gossip_events=True),
     )
+
+
+@contextlib.contextmanager
+def recording_timeline(config: pytest.Config, cluster: LocalCluster) -> Iterator[None]:
+    """Record the events of a running cluster from `new_cluster()`, for the reports of its tests."""
+    from .timeline import Timeline
+
+    with Timeline(cluster) as timeline:
+        timelines = config.stash.setdefault(TIMELINES_KEY, [])
+        timelines.append(timeline)
+        yield
+        timelines.remove(timeline)
 
 
 def _directives_from_settings(config: pytest.Config) -> dict[str, str]:

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import pytest
 
+from .session_server import SERVER_FIXTURE_NAME, value_for_fixture
+
 if TYPE_CHECKING:
     from redis import Redis
     from redis.asyncio import Redis as AsyncioRedis
@@ -19,12 +21,15 @@ ANYIO_FIXTURE_NAME: Final = "_clustrio_client_for_anyio"
 
 
 @pytest.fixture(scope="session")
-def redis_server_proc() -> Iterator[Server]:
-    """A clustrio.Server shared by the whole session. Override this fixture to set options."""
+def redis_server_proc(request: pytest.FixtureRequest) -> Iterator[Server]:
+    """A clustrio.Server for the whole session: that of --clustrio, if any."""
     from ..local.server import Server
 
-    with Server() as server:
+    if (server := value_for_fixture(request.config, SERVER_FIXTURE_NAME)) is not None:
         yield server
+    else:
+        with Server() as server:
+            yield server
 
 
 @pytest.fixture

@@ -84,11 +84,14 @@ def main(arguments: Sequence[str]) -> int:
         return _print_error(str(failure), _EXIT_SERVER_FAILED)
 
 
+@contextlib.contextmanager
 def _single_server(
     options: argparse.Namespace, directives: Mapping[str, str]
-) -> contextlib.AbstractContextManager[dict[str, str]]:
+) -> Iterator[dict[str, str]]:
+    """Run a standalone server, and yield the environment variables that point to it."""
     port = DEFAULT_PORT if options.port is None else options.port
-    return suite_server(port, is_cluster=False, directives=directives)
+    with suite_server(port, directives) as server:
+        yield {"REDIS_URL": server.url, RUN_URL_ENV_VAR: server.url}
 
 
 @contextlib.contextmanager

@@ -11,7 +11,6 @@ from typing import Final
 
 import freezegun
 import pytest
-import redis
 import time_machine
 
 from clustrio import Cache, LocalCluster, Server
@@ -19,7 +18,7 @@ from clustrio.node.platforms import clocks
 from clustrio.node.runtime.system import clock
 from clustrio.tests.support.waiting import GENEROUS_TIMEOUT_S
 from clustrio.tools.common.polling import poll_until
-from clustrio.tools.local.suite_server import suite_server
+from clustrio.tools.local.suite_server import set_following_frozen_time, suite_server
 
 PAST_S: Final = 1_577_836_800
 FUTURE_S: Final = 4_102_444_800
@@ -139,13 +138,12 @@ def test_cluster_replicates_and_fails_over_under_frozen_clock(freeze: Freeze) ->
 
 
 def test_suite_wide_server_ignores_frozen_clock(freeze: Freeze) -> None:
-    with (
-        suite_server(0, is_cluster=False, directives={}) as variables,
-        redis.Redis.from_url(variables["REDIS_URL"], socket_timeout=GENEROUS_TIMEOUT_S) as client,
-        freeze(PAST_S),
-    ):
-        assert client.blpop(["queue"], timeout=0.01) is None
-        assert client.time()[0] > PAST_S
+    with suite_server(0, {}) as server:
+        set_following_frozen_time(server, is_on=False)
+        client = server.client(socket_timeout=GENEROUS_TIMEOUT_S)
+        with freeze(PAST_S):
+            assert client.blpop(["queue"], timeout=0.01) is None
+            assert client.time()[0] > PAST_S
 
 
 @pytest.fixture(params=["server", "memory"])

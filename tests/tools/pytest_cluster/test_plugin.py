@@ -262,7 +262,31 @@ def test_plugin_gives_each_xdist_worker_its_own_cluster(pytester: pytest.Pyteste
     done.assert_outcomes(passed=8)
 
 
-# ---- reports of failed tests ---------------------------------------------------------------------
+# ---- reports -------------------------------------------------------------------------------------
+
+
+def test_summary_compares_the_node_timeouts_of_xdist_workers_with_that_of_redis(
+    pytester: pytest.Pytester,
+) -> None:
+    pytester.makepyfile(
+        """
+        from clustrio import factories
+
+        short_proc = factories.redis_cluster_proc(1, 0, node_timeout_ms=500)
+        long_proc = factories.redis_cluster_proc(1, 0, options={"cluster-node-timeout": "20000"})
+
+        def test_it(short_proc, long_proc):
+            pass
+        """
+    )
+    done = pytester.runpytest_subprocess("-q", "-n1")
+    done.assert_outcomes(passed=1)
+    done.stdout.fnmatch_lines(
+        [
+            "clustrio: the cluster's node timeout is 0.5 to 20 s, and Redis' default is 15 s.",
+            "*--redis-cluster-node-timeout 15000*",
+        ]
+    )
 
 
 def test_plugin_reports_seed_and_cluster_events_of_failed_test(pytester: pytest.Pytester) -> None:

@@ -1,6 +1,5 @@
 """Tests of the plugin's single-server fixtures in an empty project."""
 
-import socket
 from typing import Final
 
 import pytest
@@ -66,34 +65,3 @@ def test_plugin_exempts_clustrio_modules_from_assert_rewriting(
     """)
     plugins = ("-p", "clustrio.tools.pytest_cluster.plugin")
     pytester.runpytest_subprocess(*plugins).assert_outcomes(passed=1, warnings=0)
-
-
-def test_clustrio_port_option_starts_one_server_before_conftest_import(
-    pytester: pytest.Pytester,
-) -> None:
-    pytester.makeconftest(
-        "import os, redis\nredis.from_url(os.environ['REDIS_URL']).incr('processes')"
-    )
-    pytester.makepyfile(
-        "import os, redis\n"
-        "def test_it(): assert redis.from_url(os.environ['REDIS_URL']).get('processes') == b'2'"
-    )
-    pytester.runpytest_subprocess("--clustrio-port=0", "-n", "1").assert_outcomes(passed=1)
-
-
-def test_clustrio_port_option_rejects_port_in_use(pytester: pytest.Pytester) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as other:
-        result = pytester.runpytest_subprocess(f"--clustrio-port={other.getsockname()[1]}")
-    assert result.ret == pytest.ExitCode.USAGE_ERROR
-    result.stderr.fnmatch_lines(["*is already in use*--clustrio-port 0*"])
-
-
-def test_clustrio_option_fails_with_advice_if_conftest_applies_gevent(
-    pytester: pytest.Pytester,
-) -> None:
-    pytester.makeconftest("""
-        import sys, types
-        sys.modules["gevent.monkey"] = types.SimpleNamespace(is_anything_patched=lambda: True)
-    """)
-    result = pytester.runpytest_subprocess("--clustrio-port=0")
-    result.stderr.fnmatch_lines(["*gevent*clustrio run -- pytest*"])

@@ -16,6 +16,7 @@ import pytest
 
 from ...local import threads
 from ...local.suite_server import RUN_URL_ENV_VAR
+from ..session_server import is_requested
 from .findings import FINDINGS, Verdict
 from .options import ACCEPT_MARKER
 from .recording import Recorder
@@ -304,12 +305,15 @@ class Summary:
             return "the passing tests never wrote to Redis. Select tests that do."
         if self._untested:
             return "the tests below were left out, and no other passing test used Redis."
-        if RUN_URL_ENV_VAR not in os.environ:
+        if not (RUN_URL_ENV_VAR in os.environ or is_requested(self._config.option)):
             return "no passing test used a server in pytest's own process. Add --clustrio."
         if not threads.running_nodes:
-            return "the server runs in another process. Use --clustrio instead of `clustrio run`."
+            return (
+                "the server runs in another process. Use --clustrio instead of `clustrio run`, and "
+                "don't set the mode or the executable of a cluster."
+            )
         return (
-            f"no passing test connected to {os.environ[RUN_URL_ENV_VAR]}. If your tests mock Redis "
+            f"no passing test connected to {os.environ.get('REDIS_URL')}. If your tests mock Redis "
             "or start their own server, make them read REDIS_URL. For another port, use "
             "--clustrio-port."
         )
