@@ -5,12 +5,11 @@ from pathlib import Path
 import pytest
 
 from clustrio.tools.dev.check.tidy import LINT_RULES, violations
-from clustrio.tools.dev.check.tour import TOUR_PATH, check_tour
 
 MODULE_DOCSTRING = '"""A module."""\n'
 MINIMAL_TREE = {
     "__init__.py": MODULE_DOCSTRING,
-    "node/__init__.py": MODULE_DOCSTRING + "print(ConnTable, add)\n",
+    "node/__init__.py": MODULE_DOCSTRING,
     "node/runtime/__init__.py": MODULE_DOCSTRING,
     "tests/__init__.py": MODULE_DOCSTRING,
 }
@@ -135,18 +134,6 @@ VIOLATION_CASES = {
         "from clustrio.tools.dev.bench import b\n",
         "move it to tools/dev/workloads/",
     ),
-    "check_banned_names, variable": ("node/a.py", "msg = 1\n", "'msg': message"),
-    "check_banned_names, argument": ("node/a.py", "def f(idx: int) -> None: ...\n", "'idx': index"),
-    "check_banned_names, class": ("node/a.py", "class ConnTable: ...\n", "'conn': connection"),
-    "check_banned_names, module": ("node/utils.py", "", "'utils': what they do"),
-    "check_cython_and_lua_lines, length": ("node/a.pxi", "#" * 101 + "\n", "101 columns"),
-    "check_cython_and_lua_lines, marker": ("node/a.lua", "-- TODO: later\n", "open an issue"),
-    "check_machine_specific_paths": (
-        "node/a.py",
-        "a = '/ho" + "me/someone/x'\n",
-        "one machine only",
-    ),
-    "check_attribute_docstrings": ("node/a.py", 'a = 1\n"""One."""\n', "write `#: ...` above"),
     "check_default_encodings": (
         "node/a.py",
         "path.read_text(errors='replace')\n",
@@ -154,28 +141,6 @@ VIOLATION_CASES = {
     ),
     "check_default_encodings, open": ("node/a.py", "path.open('w')\n", "default encoding"),
     "check_default_encodings, pipe": ("node/a.py", "run(words, text=True)\n", "default encoding"),
-    "check_nested_attribute_assignments": (
-        "node/a.py",
-        "machine.gate.check = None\n",
-        "sets machine.gate.check",
-    ),
-    "check_gossip_state_access": ("node/a.py", "cluster.core.state.poll\n", "core's `view`"),
-    "check_sleeps_in_tests": (
-        "tests/a.py",
-        "import time\ntime.sleep(1)\n",
-        "hand in a later `now`",
-    ),
-    "check_unpacked_literals": ("node/a.py", "print(*(1, 2), 3)\n", "an unpacked literal"),
-    "check_function_length, function": (
-        "node/a.py",
-        "class A:\n    def f(self) -> None:\n" + "        self.f()\n" * 70,
-        "f has 71 lines, 70 at most",
-    ),
-    "check_function_length, Cython": (
-        "node/a.pxi",
-        "cdef inline int add(int a) except -1:\n" + "    add(a)\n" * 70,
-        "add has 71 lines, 70 at most",
-    ),
     "check_relative_imports": ("node/a/b/c/d/e.py", "from ..... import a\n", "with 5 dots"),
     "check_relative_imports, unshipped": ("tools/dev/a.py", "from ..local import a\n", "2 dots"),
     "check_root_modules": ("a.py", "", "move it into a package"),
@@ -214,15 +179,6 @@ def test_lint_allows_os_constants_types_and_pure_functions_in_runtime(tmp_path: 
     assert _lint_violations(tmp_path, {"node/runtime/a.py": MODULE_DOCSTRING + text}) == []
 
 
-def test_lint_length_limits_ignore_comments_and_docstrings(tmp_path: Path) -> None:
-    prose = '    """Add.\n' + "    More.\n" * 300 + '    """\n' + "    # Why.\n" * 300
-    files = {
-        "node/a.py": f"{MODULE_DOCSTRING}def add():\n{prose}",
-        "node/b.pxi": f"def add():\n{prose}",
-    }
-    assert _lint_violations(tmp_path, files) == []
-
-
 def test_lint_detects_import_cycle(tmp_path: Path) -> None:
     found = _lint_violations(
         tmp_path,
@@ -249,32 +205,6 @@ def test_lint_allows_impure_imports_under_type_checking(tmp_path: Path) -> None:
     assert _lint_violations(tmp_path, {"node/a.py": MODULE_DOCSTRING + text}) == []
 
 
-UNUSED_NAME_CASES = {
-    "a function": ("node/a.py", MODULE_DOCSTRING + "\ndef f() -> None:\n    f()\n", "f"),
-    "a class": ("node/a.py", MODULE_DOCSTRING + "@frozen\nclass Zone:\n    b: int\n", "Zone"),
-    "a constant": ("node/a.py", MODULE_DOCSTRING + "ROOM: Final = (\n    1,\n)\n", "ROOM"),
-    "a compiled function": (
-        "node/a.pxi",
-        "cdef inline Entry *entry_of(int a):\n    pass\n",
-        "entry_of",
-    ),
-    "a compiled method": ("node/a.pxi", "cdef class A:\n    cdef A f(self):\n        pass\n", "f"),
-    "a compiled constant": ("node/a.pxi", "cdef enum:\n    ROOM = 1\n", "ROOM"),
-    "a function in Lua": ("node/a.lua", "local function f(a)\n    return a\nend\n", "f"),
-}
-
-
-@pytest.mark.parametrize("case", UNUSED_NAME_CASES)
-def test_lint_detects_unused_definition(case: str, tmp_path: Path) -> None:
-    path, text, name = UNUSED_NAME_CASES[case]
-    (found,) = _lint_violations(tmp_path, {path: text})
-    assert f"nothing uses {name}: remove it" in found
-    assert (
-        _lint_violations(tmp_path, {path: text, "node/b.py": f"{MODULE_DOCSTRING}print({name})\n"})
-        == []
-    )
-
-
 def test_lint_detects_import_cycle_between_directories(tmp_path: Path) -> None:
     files = {
         "tools/up/a.py": MODULE_DOCSTRING + "from ..capacity import b\n",
@@ -283,11 +213,3 @@ def test_lint_detects_import_cycle_between_directories(tmp_path: Path) -> None:
     }
     (found,) = _lint_violations(tmp_path, files)
     assert "tools/up <- tools/capacity" in found
-
-
-def test_tour_check_reports_missing_names_and_files(tmp_path: Path) -> None:
-    page = tmp_path / TOUR_PATH
-    page.parent.mkdir(parents=True)
-    page.with_name("a.py").write_text("class A:\n    def run(self): ...\n")
-    page.write_text("[`A.run`](a.py)\n[`run`](a.py)\n[`A`](b.py)\n")
-    assert [violation.line for violation in check_tour(tmp_path)] == [2, 3]

@@ -185,9 +185,7 @@ def check_import_cycles(sources: Sequence[SourceFile]) -> Iterator[Violation]:
     """Report import cycles between modules or between sibling directories."""
     # The root package only re-exports names.
     by_name = {
-        _module_name(source.path): source
-        for source in sources
-        if source.is_python and source.path != "__init__.py"
+        _module_name(source.path): source for source in sources if source.path != "__init__.py"
     }
     modules = defaultdict[str, set[str]](set)
     directories = defaultdict[str, set[str]](set)
