@@ -68,8 +68,8 @@ MAIN_TESTS := $(addprefix tests/,gossip mutants slots test_one_cluster.py test_s
 COVERED := gossip slots node/cluster node/durable node/planner node/migration node/replication
 COVERAGE_TESTS ?= tests/gossip tests/slots tests/sim/cluster \
 	$(addprefix tests/node/,cluster durable migration planner replication)
-# The tests in which the gossip, durable and sentinel simulators must find their own planted bugs.
-PROTOCOL_BUG_TESTS := tests/sim/test_injected_bugs.py tests/node/durable/raft/test_hunts.py tests/tools/sentinel/test_sim.py
+# The tests in which the durable and sentinel simulators must find their own planted bugs.
+PROTOCOL_BUG_TESTS := tests/node/durable/raft/test_hunts.py tests/tools/sentinel/test_sim.py
 # The other packages with which our pytest plugin is tested.
 PLUGIN_TEST_PACKAGES := fakeredis freezegun pytest-asyncio pytest-redis rq
 # The tests of `make test-versions`. Together, they use each dependency.

@@ -3,7 +3,19 @@
 from collections.abc import Mapping
 from typing import Final
 
-from ..gossip.bug_searches import BugSearch
+from attrs import Factory, frozen
+
+
+@frozen
+class BugSearch:
+    """How to detect one bug."""
+
+    checker_name: str
+    #: At least one seed in `range(seed_count)` detects the bug.
+    seed_count: int
+    #: Options that override those derived from the seed.
+    option_overrides: Mapping[str, object] = Factory(dict)
+
 
 #: Three members, a fast network and many requests.
 THREE_MEMBER_OPTIONS: Final[Mapping[str, object]] = {
