@@ -84,7 +84,6 @@ def enter_state(cluster: Cluster, state: str) -> None:
 
 
 _OTHER_STATES = [
-    ("classic", "healthy", 700),
     ("classic", "dead primary", 1000),
     ("classic", "lost machine", 1000),
     ("classic", "forgotten node", 1000),
@@ -102,6 +101,7 @@ _OTHER_STATES = [
 @pytest.mark.parametrize(
     ("kind", "state", "budget"),
     [
+        ("classic", "healthy", 700),
         ("classic", "dead replica", 1000),
         ("managed", "dead replica", 1500),
         *(pytest.param(*each, marks=pytest.mark.nightly) for each in _OTHER_STATES),

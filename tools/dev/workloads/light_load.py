@@ -177,15 +177,12 @@ class LightLoad:
         self._has_short_ttls = True
         self.fill()
 
-    def run(
-        self, requests_per_s: int, seconds: float, only_shard: int | None = None
-    ) -> list[float]:
+    def run(self, requests_per_s: int, seconds: float) -> list[float]:
         """Send evenly spaced requests, one at a time, and return their latencies in seconds."""
         rng = Random(0)
         shards = self._layout.shards
         latencies = []
         keys = [f"key:{number}" for number in range(self._key_count)]
-        keys = [key for key in keys if only_shard in (None, self._shard_of(key))]
         started_s = time.monotonic()
         for number in range(int(requests_per_s * seconds)):
             due_s = started_s + number / requests_per_s
