@@ -170,10 +170,8 @@ def test_replaced_primary_is_only_a_split_brain_while_it_answers_requests(
     if answers == "everything":
         monkeypatch.setattr(Config, "fences_writes", False)  # Disables the lease.
     stats = check_history(run_plan(plan, mode="threads")).stats
-    if answers != "nothing" and stats.stalled_s > plan.duration_s / 2:
-        pytest.skip("the machine stalled for most of the run, so the nodes couldn't be observed")
-    assert stats.primary_changes >= 1
-    assert (stats.split_brain_s > 0.5) == (answers != "nothing")
+    assert stats.primary_changes >= 1, stats
+    assert (stats.split_brain_s > 0.5) == (answers != "nothing"), stats
 
 
 @pytest.mark.parametrize(

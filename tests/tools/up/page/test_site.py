@@ -11,7 +11,6 @@ from clustrio.tools.dev.browser import Browser, serve_directory
 from clustrio.tools.dev.docs.__main__ import build_pages
 from clustrio.tools.dev.docs.check import check_in_browser, dead_links
 from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build_static_site
-from clustrio.tools.local.errors import LocalServerError
 
 from ....support.browser import requires_browser
 
@@ -53,10 +52,7 @@ def test_docs_link_check_reports_only_deliberately_broken_page(site: Path) -> No
 @requires_npm
 def test_docs_browser_check_reports_only_deliberately_broken_page(site: Path) -> None:
     pages = ["index.html", "learn/failover.html", "reference/cluster-cli.html", "bad.html"]
-    try:
-        problems = list(check_in_browser(site, pages))
-    except LocalServerError as failure:
-        pytest.skip(f"axe-core cannot be had here: {failure}")
+    problems = list(check_in_browser(site, pages))
     assert [problem for problem in problems if not problem.startswith("bad.html")] == []
 
     def where(phrase: str) -> list[str]:

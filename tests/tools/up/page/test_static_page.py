@@ -29,10 +29,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     if shutil.which("npm") is None:
         pytest.skip("there is no npm to fetch Pyodide with")
     directory = tmp_path_factory.mktemp("page")
-    try:
-        build_static_site(directory)
-    except LocalServerError as failure:
-        pytest.skip(f"Pyodide cannot be had here: {failure}")
+    build_static_site(directory)
     with serve_directory(directory) as address:
         yield address
 
