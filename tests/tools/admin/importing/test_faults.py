@@ -1,9 +1,5 @@
-"""No key differs after `--finish`, whatever happened during the import.
+"""No key differs after `--finish`, whatever happened during the import."""
 
-These tests depend on timing and take several minutes, so they need CLUSTRIO_IMPORT_MATRIX=1.
-"""
-
-import os
 import random
 import subprocess
 import sys
@@ -13,6 +9,9 @@ from pathlib import Path
 from typing import Final
 
 import pytest
+from redis import Redis
+from rq import Queue
+from rq.job import Job
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.cluster import LocalCluster
@@ -38,9 +37,13 @@ from .harness import (
     write_randomly,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.redis_model, pytest.mark.redis_server]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.nightly,
+    pytest.mark.redis_model,
+    pytest.mark.redis_server,
+]
 
-_IS_MATRIX_ENABLED: Final = os.environ.get("CLUSTRIO_IMPORT_MATRIX") == "1"
 _KEY_COUNT: Final = 2400
 _ENGINES: Final = {"redis-8.8": REDIS_8_8, "valkey-9.1": VALKEY_9_1}
 _SOURCE_TARGET_PAIRS: Final = [
@@ -134,11 +137,7 @@ def _inject_fault(
         _fail_over(deployment, rng)
 
 
-@pytest.mark.skipif(not _IS_MATRIX_ENABLED, reason="needs CLUSTRIO_IMPORT_MATRIX=1")
-@pytest.mark.parametrize(
-    ("source_kind", "target_kind"),
-    _SOURCE_TARGET_PAIRS,
-)
+@pytest.mark.parametrize(("source_kind", "target_kind"), _SOURCE_TARGET_PAIRS)
 def test_import_leaves_identical_keys_despite_random_faults(
     source_kind: str, target_kind: str, seed: int, tmp_path: Path
 ) -> None:
@@ -172,32 +171,26 @@ def test_import_leaves_identical_keys_despite_random_faults(
         run_import(target, "--from", url, "--verify").assert_exit_code()
 
 
-if _IS_MATRIX_ENABLED:
+def test_every_rq_job_runs_exactly_once_across_import_cutover() -> None:
+    def worker(deployment: Deployment) -> subprocess.Popen[bytes]:
+        options = ["--url", f"redis://{address_of(deployment)}", "-w", "rq.worker.SimpleWorker"]
+        return subprocess.Popen([sys.executable, "-m", "rq.cli", "worker", "-q", *options])
 
-    def test_every_rq_job_runs_exactly_once_across_import_cutover() -> None:
-        from redis import Redis
-        from rq import Queue
-        from rq.job import Job
-
-        def worker(deployment: Deployment) -> subprocess.Popen[bytes]:
-            options = ["--url", f"redis://{address_of(deployment)}", "-w", "rq.worker.SimpleWorker"]
-            return subprocess.Popen([sys.executable, "-m", "rq.cli", "worker", "-q", *options])
-
-        with ExitStack() as stack:
-            source = stack.enter_context(REDIS_8_8.start())
-            target = stack.enter_context(start_clustrio())
-            old, new = (stack.enter_context(Redis(port=each.port)) for each in (source, target))
-            queue = Queue(connection=old)
-            running = stack.enter_context(worker(source))
-            stack.callback(running.kill)
-            follower = stack.enter_context(ImportFollower(target, source_url(source)))
-            follower.wait_for("following")
-            jobs = [queue.enqueue("time.sleep", 0.02, result_ttl=-1) for _ in range(300)]
-            wait_for(lambda: jobs[20].get_status() == "finished")
-            running.terminate()
-            running.wait()
-            jobs += [queue.enqueue("time.sleep", 0, result_ttl=-1) for _ in range(50)]
-            follower.finish()
-            stack.callback(stack.enter_context(worker(target)).kill)
-            wait_for(lambda: Job.fetch(jobs[-1].id, new).get_status() == "finished", 0.2)
-            assert [len(Job.fetch(job.id, new).results()) for job in jobs] == [1] * len(jobs)
+    with ExitStack() as stack:
+        source = stack.enter_context(REDIS_8_8.start())
+        target = stack.enter_context(start_clustrio())
+        old, new = (stack.enter_context(Redis(port=each.port)) for each in (source, target))
+        queue = Queue(connection=old)
+        running = stack.enter_context(worker(source))
+        stack.callback(running.kill)
+        follower = stack.enter_context(ImportFollower(target, source_url(source)))
+        follower.wait_for("following")
+        jobs = [queue.enqueue("time.sleep", 0.02, result_ttl=-1) for _ in range(300)]
+        wait_for(lambda: jobs[20].get_status() == "finished")
+        running.terminate()
+        running.wait()
+        jobs += [queue.enqueue("time.sleep", 0, result_ttl=-1) for _ in range(50)]
+        follower.finish()
+        stack.callback(stack.enter_context(worker(target)).kill)
+        wait_for(lambda: Job.fetch(jobs[-1].id, new).get_status() == "finished", 0.2)
+        assert [len(Job.fetch(job.id, new).results()) for job in jobs] == [1] * len(jobs)
