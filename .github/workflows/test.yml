@@ -24,6 +24,8 @@ jobs:
         with:
           node-version: "26"
       - run: git config --system --add safe.directory '*'
+      # micromamba installs the newest Redis and Valkey.
+      - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run ${{ matrix.mode }}
         env:
           # A pull request is checked out as a merge, whose first parent is the target branch.

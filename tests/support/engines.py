@@ -83,8 +83,9 @@ def main() -> int:
     """
     missing = [engine for engine in (REDIS_7_4, *NEWEST_ENGINES, HELM) if not engine.is_installed]
     if missing and shutil.which(_INSTALLER) is None:
-        print(f"without {_INSTALLER}, there is nothing to compare with: tests will be skipped")
-        return 0
+        names = ", ".join(engine.name for engine in missing)
+        print(f"can't install {names}: install {_INSTALLER} first", file=sys.stderr)
+        return 1
     for engine in missing:
         try:
             engine.install()

@@ -34,7 +34,7 @@ __all__ = [
 #: The environment variable with a command to run instead of Clustrio, for validating the tests
 #: against another server.
 SERVER_COMMAND_VARIABLE: Final = "CLUSTRIO_SUBJECT"
-#: If this environment variable is 1, a missing redis-server is an error.
+#: If this environment variable is 1, a missing version of Redis or Valkey is an error.
 REQUIRE_REDIS_VARIABLE: Final = "CLUSTRIO_REQUIRE_REDIS"
 
 
