@@ -47,6 +47,20 @@ from .workloads import KEY_COUNT, UNTIMED_WORKLOADS, WORKLOADS, Workload
 
 BASELINE_PATH: Final = Path(__file__).with_name("instructions.json")
 REGRESSION_RATIO_MAX: Final = 1.1
+#: The workloads that CI counts. Each different prefix starts a node, which takes most of the time.
+CI_WORKLOADS: Final = (
+    "SET",
+    "GET",
+    "GET -P 16",
+    "HSET -P 16",
+    "ZADD -P 16",
+    "EVAL of one line",
+    "MULTI of 10 SET, EXEC",
+    "Connect, PING, disconnect",
+    "Cluster with an AOF: Replay a SET from the AOF",
+    "Cluster with an AOF: The production workload",
+)
+CI_PATTERN: Final = f"^({'|'.join(map(re.escape, CI_WORKLOADS))})$"
 #: Callgrind is slow, so all data sets are this many times smaller than in the timed benchmarks.
 _DATA_SHRINK_FACTOR: Final = 25
 _CLIENT_COUNT: Final = 50
@@ -372,6 +386,9 @@ def regressions(recorded: Mapping[str, int], counts: Mapping[str, int]) -> list[
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(f"python -m {__package__}.instructions", description=__doc__)
     parser.add_argument("--only", default="", metavar="PATTERN", help="only run matching workloads")
+    parser.add_argument(
+        "--ci", action="store_const", const=CI_PATTERN, dest="only", help="only run CI's workloads"
+    )
     parser.add_argument("--record", action="store_true", help="save the counts as the new baseline")
     parser.add_argument("--profiles", type=Path, help="keep Callgrind's files in a new directory")
     options = parser.parse_args(arguments)
@@ -393,16 +410,21 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (StartError, FileExistsError) as failure:
         print(failure, file=sys.stderr)
         return 2
+    if not counts:
+        parser.error(f"no workload matches {options.only!r}")
     if options.record:
         kept = record["counts"] if options.only else {}
         text = json.dumps({"system": system, "counts": kept | counts}, indent=2)
         BASELINE_PATH.write_text(text + "\n", "utf-8")
         return 0
-    problems = regressions(record["counts"], counts)
-    print(
-        "\n".join(problems) or f"No workload has grown by more than {REGRESSION_RATIO_MAX - 1:.0%}."
-    )
-    return 1 if problems else 0
+    if problems := regressions(record["counts"], counts):
+        print("\n".join(problems))
+        print(
+            "Find the cause with --profiles. Only raise a count in a commit that names its cause."
+        )
+        return 1
+    print(f"No workload has grown by more than {REGRESSION_RATIO_MAX - 1:.0%}.")
+    return 0
 
 
 if __name__ == "__main__":
