@@ -1,6 +1,8 @@
 """CONFIG: reads and changes the configuration of the running node, and saves it to its file."""
 
-from ..config import Config
+from attrs import frozen
+
+from ..config import Config, ConfigError, ConfigFileError
 from ..config.rewrite import RewriteError
 from ..config.syntax import decode_lossless, encode_lossless
 from ..core import Loop
@@ -75,25 +77,76 @@ def rewrite_config_file(
     if file is None:
         raise CommandError(b"ERR The server is running without a config file")
     try:
-        file.replace(
-            rewritten_config(file.read(), context.config, accounts, shows_defaults=shows_defaults)
+        old_text = file.read()
+        rewritten = rewritten_config(
+            old_text, context.config, accounts, shows_defaults=shows_defaults
         )
-    except (OSError, RewriteError) as failure:
-        reason = getattr(failure, "strerror", None) or str(failure)
-        context.log.warning(f"CONFIG REWRITE failed: {reason}")
-        raise CommandError(b"ERR Rewriting config file: " + encode_lossless(reason)) from None
+        if rewritten.text != old_text:
+            file.replace(rewritten.text)
+        problem = rewritten.problem
+    except OSError as failure:
+        problem = failure.strerror or str(failure)
+    if problem:
+        context.log.warning(f"CONFIG REWRITE failed: {problem}")
+        raise CommandError(b"ERR Rewriting config file: " + encode_lossless(problem))
     context.log.notice("CONFIG REWRITE executed with success.")
     return OK
 
 
+@frozen
+class RewrittenConfig:
+    """The text to store in the configuration file."""
+
+    text: str
+    #: Why a restart wouldn't restore every setting, or an empty string.
+    problem: str = ""
+
+
 def rewritten_config(
     old_text: str, config: Config, accounts: Accounts, *, shows_defaults: bool = False
-) -> str:
-    """Return the new configuration file. Raise RewriteError unless it would load unchanged."""
+) -> RewrittenConfig:
+    """Return the new configuration file, or the old one if that is the only one that loads.
+
+    One setting must not keep the others from being saved. Sentinel ignores an error from CONFIG
+    REWRITE, so a promoted node would restart as a replica, and lose its writes.
+    """
     text = config.rewrite(old_text, accounts.user_config_lines(), shows_defaults=shows_defaults)
-    if not config.aclfile:
-        accounts.require_same_users(config.after_restart(text))
-    return text
+    try:
+        lost = _changes_lost_by_restart(text, config, accounts)
+    except ConfigError as failure:
+        reason = _describe_load_failure(failure)
+        if _is_loadable(old_text, config, accounts):
+            return RewrittenConfig(old_text, str(RewriteError.unloadable(reason)))
+        return RewrittenConfig(text, f"The file was saved, but a restart would fail: {reason}")
+    if not lost:
+        return RewrittenConfig(text)
+    return RewrittenConfig(
+        text,
+        f"The file was saved, but a restart would change {', '.join(lost)}. "
+        "Check for an included file, option or directive that takes precedence",
+    )
+
+
+def _changes_lost_by_restart(text: str, config: Config, accounts: Accounts) -> list[str]:
+    """Name the changes that a restart from `text` would undo, or raise ConfigError."""
+    restarted = config.after_restart(text)
+    directives = [f"'{name}'" for name in config.changes_missing_from(restarted)]
+    users = [f"the user '{name}'" for name in accounts.changes_missing_from(restarted)]
+    return directives + users
+
+
+def _is_loadable(text: str, config: Config, accounts: Accounts) -> bool:
+    try:
+        _changes_lost_by_restart(text, config, accounts)
+    except ConfigError:
+        return False
+    return True
+
+
+def _describe_load_failure(failure: ConfigError) -> str:
+    if not isinstance(failure, ConfigFileError):
+        return str(failure)
+    return failure.reason if failure.line_number is None else f"'{failure.line}': {failure.reason}"
 
 
 @command("CONFIG RESETSTAT", _SUBCOMMAND_FLAGS)

@@ -82,6 +82,20 @@ class ConfigRewriter:
             elif line.is_appended_if_missing:
                 self._append_line(text)
 
+    @property
+    def has_includes(self) -> bool:
+        """Whether the file has an `include` line."""
+        return "include" in self._line_numbers_by_directive
+
+    def override_includes(self, name: str, arguments: Iterable[str]) -> None:
+        """Replace a directive's existing lines with lines that follow every `include`."""
+        last_include = max(self._line_numbers_by_directive.get("include", ()), default=0)
+        line_numbers = self._line_numbers_by_directive.get(name, deque())
+        while line_numbers and line_numbers[0] < last_include:
+            self._lines[line_numbers.popleft()] = ""
+        lines = [RewriteLine(each, is_appended_if_missing=True) for each in arguments]
+        self.replace_directive_lines(name, lines)
+
     def replace_lines_starting_with(self, first_arg: str, lines: Iterable[str]) -> None:
         """Replace all lines that start with `first_arg`, grouped by their second word."""
         family: dict[str, list[RewriteLine]] = {

@@ -29,7 +29,7 @@ class Sentinel:
     now: Callable[[], int]
     #: Executes the core's outputs, and returns whether all required state was persisted.
     execute_outputs: Callable[[Outputs], bool]
-    #: Which setting the last save left out because it wouldn't survive a restart, if any.
+    #: Why a restart wouldn't restore everything from the last save, or an empty string.
     rewrite_error: str = ""
     #: When each client last asked whether a primary is down. A sentinel only asks if it sees the
     #: primary as down.

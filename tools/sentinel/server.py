@@ -190,7 +190,8 @@ class SentinelServer(Server):
         users = self.machine.accounts.user_config_lines()
         try:
             old_text = self._config_file.read()
-            new_text = rewrite_state(self._rewrite_settings(old_text), lines)
+            rewritten = rewritten_config(old_text, self.config, self.machine.accounts)
+            new_text = rewrite_state(rewritten.text, lines)
             if new_text != old_text:
                 self._config_file.replace(new_text)
         except (OSError, RewriteError) as failure:
@@ -204,24 +205,12 @@ class SentinelServer(Server):
                 )
             self._unsaved_config_lines = lines
             return False
+        if rewritten.problem not in ("", self.sentinel.rewrite_error):
+            self.log.warning(f"Problem with the saved directives or users: {rewritten.problem}")
+        self.sentinel.rewrite_error = rewritten.problem
         self._unsaved_config_lines = None
         self._saved_acl_user_lines = users
         return True
-
-    def _rewrite_settings(self, old_text: str) -> str:
-        """Return a file with the current directives and users, or unchanged if that isn't safe.
-
-        The state is saved either way, so that an edit to an included file can't prevent failovers.
-        """
-        try:
-            text = rewritten_config(old_text, self.config, self.machine.accounts)
-        except RewriteError as failure:
-            if self.sentinel.rewrite_error != str(failure):
-                self.log.warning(f"Directives and users were not saved: {failure}")
-            self.sentinel.rewrite_error = str(failure)
-            return old_text
-        self.sentinel.rewrite_error = ""
-        return text
 
     def _log_and_publish(self, event: messages.Event) -> None:
         self.log.write(event.level.name.lower(), f"{event.name} {event.text}")

@@ -116,7 +116,7 @@ def test_sentinel_does_not_leak_failed_connections(sentinel_commands: None, tmp_
     assert len(server.instance_connections) < 3
 
 
-def test_sentinel_saves_state_although_an_included_user_has_changed(tmp_path: Path) -> None:
+def test_sentinel_saves_state_and_users_despite_problems_with_an_include(tmp_path: Path) -> None:
     included = tmp_path / "users.conf"
     included.write_text("user app on >old")
     with LocalSentinel(1, 1) as servers:
@@ -127,8 +127,11 @@ def test_sentinel_saves_state_although_an_included_user_has_changed(tmp_path: Pa
         servers.restart(node)
         wait_for(lambda: responds_to_ping(node))
         assert node.call("SENTINEL", "FLUSHCONFIG") == b"OK"
-        included.write_text("user app on >new")
-        with pytest.raises(CallError, match="A restart would change the user 'app'"):
+        assert node.call("ACL", "SETUSER", "app", ">new") == b"OK"
+        with pytest.raises(CallError, match="a restart would change the user 'app'"):
             node.call("SENTINEL", "FLUSHCONFIG")
+        included.unlink()
+        assert node.call("ACL", "SETUSER", "other", "on") == b"OK"
         assert node.call("SENTINEL", "SET", "mymaster", "parallel-syncs", "7") == b"OK"
         assert "sentinel parallel-syncs mymaster 7" in path.read_text()
+        assert "user other on" in path.read_text()
