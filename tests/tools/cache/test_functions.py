@@ -15,6 +15,7 @@ from clustrio.node.cluster_client.channel import Command
 from clustrio.node.features import leases
 from clustrio.node.platforms.clocks import monotonic
 from clustrio.tools.cache.errors import CacheError, ForeignValueError, LoadTimeoutError
+from clustrio.tools.cache.functions.background_loop import BackgroundLoop
 from clustrio.tools.cache.storage import leases as lease_commands
 from clustrio.tools.cache.storage import single_flight
 from clustrio.tools.cache.storage.entries import WRITE_TOKEN_BYTES, EntryBody, EntryKind, pack_entry
@@ -350,7 +351,11 @@ def test_wait_for_a_hanging_refresh_ends_after_an_earlier_refresh_was_canceled()
         wait_for(lambda: anyio.run(call) == 1 and value.stats.loads > 2)
 
 
-async def test_hard_timeout_limits_waiting_for_others_but_not_the_own_call(cache: Cache) -> None:
+async def test_hard_timeout_limits_waiting_for_others_but_not_the_own_call(
+    cache: Cache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # From its first renewal on, nobody would wait for the load.
+    monkeypatch.setattr("clustrio.tools.cache.storage.leases.LOAD_LEASE_MS", 600_000)
     started = trio.Event()
     may_finish = trio.Event()
 
@@ -369,6 +374,38 @@ async def test_hard_timeout_limits_waiting_for_others_but_not_the_own_call(cache
             await value(2)
         may_finish.set()
     assert (await value(1), await value(2)) == (1, 2)
+
+
+@pytest.mark.parametrize("is_invalidated", [False, True])
+async def test_load_past_hard_timeout_is_cached_unless_the_key_was_invalidated(
+    cache: Cache, other: Cache, monkeypatch: pytest.MonkeyPatch, *, is_invalidated: bool
+) -> None:
+    monkeypatch.setattr("clustrio.tools.cache.storage.leases.LOAD_LEASE_MS", 600_000)
+    monkeypatch.setattr("clustrio.tools.cache.storage.single_flight._RENEWALS_PER_LEASE", 20_000)
+    # A thread might still be exchanging the lease when the load ends.
+    monkeypatch.setattr(BackgroundLoop, "try_start_with_store", lambda *_: None)
+    key = f"overdue:{is_invalidated}"
+    started = trio.Event()
+    may_finish = trio.Event()
+
+    @cache.of(key, hard_timeout=0)
+    async def slow() -> str:
+        started.set()
+        await may_finish.wait()
+        return "slow"
+
+    @other.of(key, hard_timeout="1m")
+    async def fast() -> str:
+        return "fast"
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(slow)
+        await started.wait()
+        assert await fast() == "fast"
+        if is_invalidated:
+            await fast.invalidate()
+        may_finish.set()
+    assert await fast() == ("fast" if is_invalidated else "slow")
 
 
 async def test_invalidate_tag_invalidates_exactly_values_with_that_tag(

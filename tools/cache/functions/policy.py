@@ -42,7 +42,8 @@ class AdvancedCacheOptions(TypedDict, total=False):
     soft_timeout: how long a caller waits for a refresh before it receives the stale value. Defaults
         to 100 ms.
     hard_timeout: how long a caller waits for other callers' loads before LoadTimeoutError is
-        raised. Defaults to 30 s. It never interrupts the caller's own call.
+        raised. Defaults to 30 s. It never interrupts the caller's own call. Callers don't wait for
+        a load that is already older than this, and call the function themselves.
     retry_delay: how long to wait after a failed refresh before the next one. Defaults to 1 s.
     early_refresh: how early values are refreshed, in multiples of the load time, such as 1. Off by
         default, because the loader then runs in the background, as with `stale`.
