@@ -33,4 +33,8 @@ def preserve_refused_keys(machine: Machine, disk: Disk, sink: KeyspaceSink, vers
     """Set aside what was skipped in a snapshot of this RDB version, if anything. Raises OSError."""
     if sink.refused_items:
         path = set_aside_refused_items(machine, disk, version, sink.refused_items)
-        machine.log.warning(f"The keys that couldn't be loaded were saved in {path}")
+        machine.log.warning(
+            f"The keys that couldn't be loaded were saved in {path}. Later commands in the AOF or "
+            "from the primary still run without them, so they can come back incomplete, and keys "
+            "that were derived from them can be wrong. Restore or delete the affected keys."
+        )
