@@ -22,7 +22,7 @@ def fail_full_syncs(cluster: Cluster, count: int, load_s: float = 0) -> list[flo
     async def fail(receiver: FullSyncReceiver, *_: object) -> bytes:
         times.append(cluster.now)
         receiver.is_snapshot_on_disk = True
-        await trio.sleep(load_s)
+        await trio.sleep_until(trio.current_time() + load_s)  # In virtual time.
         receiver.is_snapshot_on_disk = False
         raise LinkClosedError
 
