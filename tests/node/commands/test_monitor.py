@@ -79,6 +79,17 @@ def test_monitor_shows_script_commands_as_lua_after_eval() -> None:
 
 
 @pytest.mark.parametrize(
+    "request_", [f"EVALSHA {'f' * 40} 0", "EVAL ( 0", "EVAL_RO return 5", "FCALL missing 0"]
+)
+def test_monitor_shows_scripts_that_cannot_start(request_: str) -> None:
+    node, monitor_client = node_with_monitor()
+    args = request_.split()
+    node.send(args, ("MULTI",), args, ("EXEC",))
+    shown = [line.split('"')[1] for line in take_monitor_lines(monitor_client)]
+    assert shown == [args[0], "MULTI", args[0], "EXEC"]
+
+
+@pytest.mark.parametrize(
     "hidden",
     [
         "CONFIG GET hz",

@@ -13,7 +13,7 @@ from clustrio.node import core
 from clustrio.node.data.digest import data_digest
 from clustrio.node.persistence.aof_buffer import AofBuffer
 
-from ...support.memory_node import node_without_effect_recording
+from ...support.memory_node import node_without_effect_recording, take_outbox_bytes
 from ...support.request_templates import (
     COLLECTION_TEMPLATES,
     REQUEST_TEMPLATES,
@@ -76,3 +76,11 @@ def test_extension_call_runs_native_commands_and_accepts_big_integers(exponent: 
     # The integers of the protocol have 64 bits.
     reply = b":%b\r\n" % digits if exponent < 64 else b"$%d\r\n%b\r\n" % (len(digits), digits)
     assert node.machine.process_input(node.session, request) == reply
+
+
+def test_monitor_shows_extension_command_once() -> None:
+    node = node_without_effect_recording()
+    monitor_client = node.connect()
+    monitor_client.call("MONITOR")
+    node.call("RELAY.ONE", "PING")
+    assert take_outbox_bytes(monitor_client).count(b"RELAY.ONE") == 1
