@@ -34,7 +34,7 @@ _LAZY_MODULES: Final = (
 _LOADED_BY_TRIO: Final = ["asyncio", "concurrent.futures"] if IS_WINDOWS else []
 _PROGRAM: Final = """
 import sys
-import clustrio.node.__main__
+import clustrio.node.__main__, clustrio.node.runtime.main
 from clustrio.node.commands import load_families
 load_families()
 print(*sys.modules)

@@ -52,7 +52,8 @@ def test_is_running_check_does_not_disturb_process() -> None:
 
 @pytest.mark.slow
 def test_importing_server_does_not_import_setproctitle() -> None:
-    code = "import sys, clustrio.node.__main__; sys.exit('setproctitle' in sys.modules)"
+    modules = "sys, clustrio.node.__main__, clustrio.node.runtime.main"
+    code = f"import {modules}; sys.exit('setproctitle' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True)
 
 
