@@ -42,10 +42,9 @@ def cluster_meet(session: Session, args: list[bytes], cluster: Cluster, clients:
         if given is None:
             raise CommandError(b"ERR Invalid bus port specified: %b" % args[4])
         bus_port = given
+    invalid_address = b"ERR Invalid node address specified: %b:%b" % (args[2], args[3])
     if not (0 < port <= _PORT_MAX and 0 < bus_port <= _PORT_MAX):
-        raise CommandError(
-            b"ERR Invalid node address specified: %b:%b" % (args[2], args[3]),
-        )
+        raise CommandError(invalid_address)
     host = decode_lossless(args[2])
     if not is_hostname(host) or not session.may_block:
         return execute_cluster_request(session, ask.MeetNode(host, port, bus_port), cluster)
@@ -56,7 +55,7 @@ def cluster_meet(session: Session, args: list[bytes], cluster: Cluster, clients:
             return  # The client has disconnected.
         try:
             if not ip:
-                raise CommandError(b"ERR Cannot resolve host %b" % args[2])
+                raise CommandError(invalid_address)
             reply = execute_cluster_request(session, ask.MeetNode(ip, port, bus_port), cluster)
         except CommandError as failure:
             clients.unpark(session, failure)

@@ -10,7 +10,12 @@ from ..dispatch.parts import NodeParts
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX_ERROR
-from ..info.sections_data import MemoryReport, memory_report, ratio_and_difference
+from ..info.sections_data import (
+    MemoryReport,
+    cluster_link_bytes,
+    memory_report,
+    ratio_and_difference,
+)
 from ..resp.encoder import OK, integer
 from ..scripting.functions import Functions
 from ..scripting.scripts import ScriptCache
@@ -71,11 +76,11 @@ def memory_stats(
     fields: dict[str, object] = {
         "peak.allocated": report.peak,
         "total.allocated": report.used_memory_bytes,
-        "startup.allocated": 0,
+        "startup.allocated": report.startup_bytes,
         "replication.backlog": use.backlog_bytes,
         "clients.slaves": use.replica_buffer_bytes,
         "clients.normal": use.client_buffer_bytes,
-        "cluster.links": 0,
+        "cluster.links": cluster_link_bytes(parts),
         "aof.buffer": use.aof_buffer_bytes,
         "lua.caches": scripts.source_bytes,
         "functions.caches": functions.non_lua_bytes,

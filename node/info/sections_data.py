@@ -146,6 +146,12 @@ def memory_report(
     )
 
 
+def cluster_link_bytes(parts: NodeParts) -> int:
+    """Return the size of the buffers of the cluster bus."""
+    cluster = parts.get(Cluster)
+    return 0 if cluster is None else sum(cluster.buffered_bytes_by_link().values())
+
+
 def memory_info(
     context: NodeContext,
     clients: Clients,
@@ -163,8 +169,6 @@ def memory_info(
     usage = report.usage_by_category
     config = context.config
     total = process.total_memory_bytes
-    cluster = parts.get(Cluster)
-    link_bytes = sum(cluster.buffered_bytes_by_link().values()) if cluster is not None else 0
     return [
         ("used_memory", report.used_memory_bytes),
         ("used_memory_human", _human_readable_bytes(report.used_memory_bytes)),
@@ -203,7 +207,7 @@ def memory_info(
         ("mem_replica_full_sync_buffer", 0),
         ("mem_clients_slaves", usage.replica_buffer_bytes),
         ("mem_clients_normal", usage.client_buffer_bytes),
-        ("mem_cluster_links", link_bytes),
+        ("mem_cluster_links", cluster_link_bytes(parts)),
         ("mem_aof_buffer", usage.aof_buffer_bytes),
         ("mem_allocator", "pages" if IS_COMPILED else "python"),
         ("mem_overhead_db_hashtable_rehashing", 0),

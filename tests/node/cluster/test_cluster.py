@@ -103,6 +103,8 @@ def test_info_mem_cluster_links_reports_buffered_bus_bytes() -> None:
     memory = node.call("INFO", "memory")
     assert isinstance(memory, bytes)
     assert b"mem_cluster_links:1200\r\n" in memory
+    node.call("HELLO", 3)
+    assert node.call("MEMORY", "STATS")[b"cluster.links"] == 1200
 
 
 @pytest.mark.parametrize("view", ["SLOTS", "SHARDS", "NODES", "INFO", "MYID", "MYSHARDID"])
@@ -327,7 +329,7 @@ def test_cluster_meet_resolves_hostname_and_rejects_invalid_ones() -> None:
     assert [each.ip for each in cluster.core.state.nodes.values()] == ["", "10.0.0.2"]
     assert node.send(("CLUSTER", "MEET", "nowhere", 7000), ("PING",)) == []
     bus.pending_lookups["nowhere"]("")
-    assert node.take_pushed() == [Failure("ERR Cannot resolve host nowhere")]
+    assert node.take_pushed() == [Failure("ERR Invalid node address specified: nowhere:7000")]
     for text in ("1.2.3", "-a", "a b", "a" * 300):
         error = f"ERR Invalid node address specified: {text}:7000"
         assert node.connect().call("CLUSTER", "MEET", text, 7000) == Failure(error)

@@ -50,6 +50,14 @@ def test_memory_stats_agrees_with_info_memory(node: MemoryNode) -> None:
     assert f"used_memory:{stats[b'total.allocated']}\r\n" in node.call("INFO", "memory").decode()
 
 
+def test_memory_stats_reports_startup_memory(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node.machine.process, "startup_memory_bytes", 20_000_000)
+    node.call("HELLO", 3)
+    assert node.call("MEMORY", "STATS")[b"startup.allocated"] == 20_000_000
+
+
 def test_memory_stats_of_empty_node_reports_zero_bytes_per_key() -> None:
     stats = MemoryNode().call("MEMORY", "STATS")
     assert dict(zip(stats[::2], stats[1::2], strict=True))[b"keys.bytes-per-key"] == 0
