@@ -29,6 +29,50 @@ UNSUPPORTED_SECURITY_OPTION_ERROR: Final = (
     "client and node with a valid certificate should have access"
 )
 
+_FIXED_SEARCH_SETTINGS: Final = (
+    "search-bm25std-tanh-factor",
+    "search-cursor-max-idle",
+    "search-cursor-read-size",
+    "search-default-scorer",
+    "search-ext-load",
+    "search-friso-ini",
+    "search-index-cursor-limit",
+    "search-max-aggregate-results",
+    "search-max-expansions",
+    "search-max-prefix-expansions",
+    "search-max-search-results",
+    "search-min-phonetic-term-len",
+    "search-min-prefix",
+    "search-min-stem-len",
+    "search-multi-text-slop",
+    "search-on-oom",
+    "search-upgrade-index",
+)
+#: The directives of RediSearch that would be misleading to ignore, with the reasons.
+UNSUPPORTED_SEARCH_DIRECTIVES: Final = {
+    "search-timeout": (
+        "Clustrio has no default query timeout. Pass TIMEOUT in each query, or set "
+        "extension-time-limit"
+    ),
+    **dict.fromkeys(
+        _FIXED_SEARCH_SETTINGS,
+        "Clustrio's search doesn't have this setting, and ignoring it could change the results of "
+        "queries. Remove it",
+    ),
+}
+
+
+def _validate_search_dialect(dialect: int) -> str | None:
+    if dialect == 2:
+        return None
+    return "Clustrio always uses dialect 2 by default. Pass DIALECT 3 or 4 in each query"
+
+
+def _validate_search_timeout_policy(policy: str) -> str | None:
+    if policy == "fail":
+        return None
+    return "Clustrio never returns partial results after a timeout, so the value must be 'fail'"
+
 
 def _validate_array_slice_size(size: int) -> str | None:
     return "array-slice-size must be a power of two" if size & (size - 1) else None
@@ -99,3 +143,35 @@ class IgnoredDirectives(DirectiveSection):
         "local0", ("user", *(f"local{number}" for number in range(8))), traits=_IMMUTABLE
     )
     dynamic_hz = boolean(default=True)
+
+    # The directives of RediSearch that can't change a result. They are hidden, so that tools don't
+    # copy these values to the Redis nodes of a mixed cluster, where they do have an effect.
+    search_default_dialect = integer(2, traits=_HIDDEN, validate=_validate_search_dialect)
+    search_on_timeout = Directive(
+        EnumKind(("return", "fail"), {}),
+        "fail",
+        traits=_HIDDEN,
+        validate=_validate_search_timeout_policy,
+    )
+    search_bg_index_sleep_gap = integer(100, traits=_HIDDEN, maximum=LONG_MAX)
+    search_conn_per_shard = integer(0, traits=_HIDDEN, maximum=LONG_MAX)
+    search_cursor_reply_threshold = integer(1, traits=_HIDDEN, maximum=LONG_MAX)
+    search_fork_gc_clean_threshold = integer(100, traits=_HIDDEN, maximum=LONG_MAX)
+    search_fork_gc_retry_interval = integer(5, traits=_HIDDEN, maximum=LONG_MAX)
+    search_fork_gc_run_interval = integer(30, traits=_HIDDEN, maximum=LONG_MAX)
+    search_fork_gc_sleep_before_exit = integer(0, traits=_HIDDEN, maximum=LONG_MAX)
+    search_gc_scan_size = integer(100, traits=_HIDDEN, maximum=LONG_MAX)
+    search_io_threads = integer(1, traits=_HIDDEN, maximum=LONG_MAX)
+    search_max_doctablesize = integer(1_000_000, traits=_HIDDEN, maximum=LONG_MAX)
+    search_min_operation_workers = integer(4, traits=_HIDDEN, maximum=LONG_MAX)
+    search_no_gc = boolean(default=False, traits=_HIDDEN)
+    search_no_mem_pools = boolean(default=False, traits=_HIDDEN)
+    search_partial_indexed_docs = boolean(default=False, traits=_HIDDEN)
+    search_raw_docid_encoding = boolean(default=False, traits=_HIDDEN)
+    search_threads = integer(20, traits=_HIDDEN, maximum=LONG_MAX)
+    search_tiered_hnsw_buffer_limit = integer(1024, traits=_HIDDEN, maximum=LONG_MAX)
+    search_topology_validation_timeout = integer(30_000, traits=_HIDDEN, maximum=LONG_MAX)
+    search_union_iterator_heap = integer(20, traits=_HIDDEN, maximum=LONG_MAX)
+    search_vss_max_resize = integer(0, traits=_HIDDEN, maximum=LONG_MAX)
+    search_workers = integer(0, traits=_HIDDEN, maximum=LONG_MAX)
+    search_workers_priority_bias_threshold = integer(1, traits=_HIDDEN, maximum=LONG_MAX)

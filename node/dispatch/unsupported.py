@@ -18,7 +18,7 @@ _COMMAND_NAMES_BY_REASON: Final = {
     "autocomplete suggestions are not implemented": "FT.SUGADD, FT.SUGDEL, FT.SUGGET, FT.SUGLEN",
     "spell checking is not implemented": "FT.SPELLCHECK, FT.DICTADD, FT.DICTDEL, FT.DICTDUMP",
     "synonyms are not implemented": "FT.SYNDUMP, FT.SYNUPDATE",
-    "use CONFIG": "FT.CONFIG",
+    "RediSearch's settings can't be changed; use query options such as TIMEOUT": "FT.CONFIG",
     "use the hash commands instead": "FT.ADD, FT.GET, FT.MGET",
     "use FT.DROPINDEX": "FT.DROP",
 }

@@ -91,7 +91,7 @@ _REDUCERS: Final[Mapping[bytes, tuple[Sequence[int], Callable[..., RowValue]]]] 
     b"COUNT": ((0,), lambda rows: float(len(rows))),
     b"COUNT_DISTINCT": ((1,), _count_distinct),
     b"COUNT_DISTINCTISH": ((1,), _count_distinct),
-    b"SUM": ((1,), _numeric_reducer(sum, 0.0)),
+    b"SUM": ((1,), _numeric_reducer(sum, math.nan)),
     b"MIN": ((1,), _numeric_reducer(min, math.inf)),
     b"MAX": ((1,), _numeric_reducer(max, -math.inf)),
     b"AVG": ((1,), _numeric_reducer(_mean, math.nan)),

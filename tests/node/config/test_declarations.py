@@ -120,7 +120,8 @@ def test_changing_an_unsupported_directive_is_reported(directive: AnyDirective) 
     text = non_default_value(directive)
     config = Config()
     if text is None:
-        assert directive.name == "tls-auth-clients-user", "only this one rejects other values"
+        rejecting = ("tls-auth-clients-user", "search-default-dialect", "search-on-timeout")
+        assert directive.name in rejecting, "only these reject other values"
         return
     warning = f"Directive '{directive.name}' is accepted, but has no effect"
     config.load(f"{directive.name} {text}")

@@ -48,6 +48,12 @@ def test_ft_aggregate_reducers_compute_expected_value_per_group(
     assert len(found) == 2
 
 
+def test_sum_of_group_without_numbers_is_nan(node: MemoryNode) -> None:
+    node.call("HSET", "plum", "color", "blue")
+    found = aggregate_rows(node, "GROUPBY 1 @color REDUCE SUM 1 @price AS x SORTBY 2 @color ASC")
+    assert found[0] == {b"color": b"blue", b"x": b"nan"}
+
+
 def test_ft_aggregate_reducer_without_alias_gets_generated_name(node: MemoryNode) -> None:
     found = aggregate_rows(node, "GROUPBY 0 REDUCE QUANTILE 2 @price 0.5")
     assert found == [{b"__generated_aliasquantileprice,0.5": b"4"}]
