@@ -5,47 +5,28 @@ imports this module, and no command or directive leads here.
 """
 
 from collections.abc import Callable
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from ...node.dispatch.registry import Command, Flag, Trait
 from ...node.dispatch.session import ClientKind, Session
 from ...node.dispatch.transaction import effective_requests, handle_rejected_request
 from ...node.errors import CommandError
 from ...node.machine import Machine
-from .scripted import ScriptedReply
+from .scripted import Call, MatchableRequest, RuleSet, ScriptedReply, resolve_command
 
 NULL_REPLIES: Final = (b"_\r\n", b"*-1\r\n", b"$-1\r\n")
 
 
-class Call(NamedTuple):
-    """A command with its arguments."""
-
-    name: str
-    args: list[bytes]
-    keys: list[bytes]
-
-
-class Request:
+class Request(MatchableRequest):
     """A client's request, as it was before it ran."""
 
     def __init__(self, session: Session, command: Command, args: list[bytes]) -> None:
+        calls = [Call.from_request(*each) for each in effective_requests(session, command, args)]
+        super().__init__(command.full_name, calls)
         self.session = session
         self.command = command
         self.args = list(args)
-        self.name = command.full_name
-        #: The commands that the request runs: the request itself, or the transaction of an EXEC.
-        self.calls = [
-            Call(each.full_name, list(own), list(each.key_finder(own)) if each.key_finder else [])
-            for each, own in effective_requests(session, command, args)
-        ]
-        self.keys = [key for call in self.calls for key in call.keys]
         self.is_watched_exec = session.is_watching and Trait.RUNS_TRANSACTION in command.traits
-
-    def matches(self, rule: ScriptedReply) -> bool:
-        """Return whether a rule applies to the request, or to a command in its transaction."""
-        return rule.matches(self.name, self.keys) or any(
-            rule.matches(call.name, call.keys) for call in self.calls
-        )
 
 
 class Observer(Protocol):
@@ -67,29 +48,31 @@ class ScriptedReplies:
         self._disconnect = disconnect
         self._original_run = self._gate.check_and_run
         self._original_unpark = self._clients.unpark
-        self._rules: list[ScriptedReply] = []
+        self._rules = RuleSet()
         self._observer: Observer | None = None
 
     def add(self, rule: ScriptedReply) -> None:
         """Add a rule. If several rules match a request, the oldest wins."""
-        self._set_rules([*self._rules, rule])
+        self._rules.add(rule)
+        self._update_wrapping()
 
     def discard(self, rule: ScriptedReply) -> None:
         """Remove a rule, unless it has already been used up."""
-        self._set_rules([each for each in self._rules if each.directory != rule.directory])
+        self._rules.discard(rule)
+        self._update_wrapping()
 
     def clear(self) -> None:
         """Remove all rules."""
-        self._set_rules([])
+        self._rules.clear()
+        self._update_wrapping()
 
     def set_observer(self, observer: Observer) -> None:
         """Pass all further requests and replies to an observer."""
         self._observer = observer
-        self._set_rules(self._rules)
+        self._update_wrapping()
 
-    def _set_rules(self, rules: list[ScriptedReply]) -> None:
-        self._rules = rules
-        is_active = bool(rules) or self._observer is not None
+    def _update_wrapping(self) -> None:
+        is_active = bool(self._rules) or self._observer is not None
         self._gate.check_and_run, self._clients.unpark = (  # type: ignore[method-assign]
             (self._run, self._unpark) if is_active else (self._original_run, self._original_unpark)
         )
@@ -97,11 +80,10 @@ class ScriptedReplies:
 
     def _parse(self, session: Session, command: Command, args: list[bytes]) -> Request | None:
         """Return a request, or None if it is malformed or doesn't come from a client."""
-        if len(args) > 1 and command.subcommands:
-            command = command.subcommands.get(args[1].upper(), command)
+        resolved = resolve_command(command, args)
         is_client = session.id and session.kind in (ClientKind.NORMAL, ClientKind.PUBSUB)
-        if is_client and command.spec.accepts_arg_count(len(args)):
-            return Request(session, command, args)
+        if is_client and resolved is not None:
+            return Request(session, resolved, args)
         return None
 
     def _run(self, session: Session, command: Command, args: list[bytes]) -> bytes:
@@ -110,13 +92,11 @@ class ScriptedReplies:
             return self._original_run(session, command, args)
         if self._observer is not None:
             self._observer.on_request(request)
-        for rule in self._rules:
-            rule.record_arrival(request.name, request.keys)
-        for rule in self._rules:
-            if rule.error_text is not None and self._fires(rule, request):
-                request.command.statistics.rejected += 1
-                error = CommandError(rule.error_text.encode())
-                raise handle_rejected_request(session, error, request.command)
+        error = self._rules.claim_error(request)
+        self._update_wrapping()
+        if error is not None:
+            request.command.statistics.rejected += 1
+            raise handle_rejected_request(session, error, request.command)
         is_queued = (
             session.multi_queue is not None and Trait.NOT_QUEUED_IN_MULTI not in command.traits
         )
@@ -147,19 +127,11 @@ class ScriptedReplies:
 
     def _filter_reply(self, request: Request, reply: bytes, *, has_written: bool) -> bytes:
         """Return the reply, or disconnect the client and return nothing."""
-        # After an error such as MOVED or NOSCRIPT, it is the next attempt that runs the command.
-        is_lost = not reply.startswith(b"-") and any(
-            rule.error_text is None and self._fires(rule, request) for rule in self._rules
-        )
+        is_lost = self._rules.claim_lost_reply(request, reply)
+        self._update_wrapping()
         if not is_lost and self._observer is not None:
             is_lost = self._observer.should_lose(request, reply, has_written=has_written)
         if not is_lost:
             return reply
         self._disconnect(request.session)
         return b""
-
-    def _fires(self, rule: ScriptedReply, request: Request) -> bool:
-        has_fired = request.matches(rule) and rule.claim()
-        if not rule.remaining_count:
-            self.discard(rule)
-        return has_fired

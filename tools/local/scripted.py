@@ -1,21 +1,28 @@
 """Scripted replies: the rules behind `inject_error()` and `lose_reply()`.
 
-Each node applies its own copy of a rule (see `interception.py`). The copies record what happened as
-empty files in a shared directory. That way, `times=1` means once in the whole cluster even if the
-nodes are processes, and the record is still available after a node has been paused or killed.
+Each node has a `RuleSet` with its own copy of a rule. A Clustrio node applies it itself (see
+`interception.py`), and the relay applies it for other servers (see `relayed_replies.py`).
+
+The copies record what happened as empty files in a shared directory. That way, `times=1` means once
+in the whole cluster even if the nodes are processes, and the record is still available after a node
+has been paused or killed.
 """
 
 import contextlib
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from attrs import Factory, define
 
+from ...node.errors import CommandError
 from ...slots.hashing import SLOT_COUNT, key_slot
 from ..discovery.directories import ClusterDirectory
 from .errors import LocalServerError
+
+if TYPE_CHECKING:
+    from ...node.dispatch.registry import Command
 
 _ERROR_MESSAGES: Final = {
     "TRYAGAIN": "TRYAGAIN Multiple keys request during rehashing of slot",
@@ -124,6 +131,91 @@ class ScriptedReply:
                 else "No commands arrived at all: check which server the client connects to"
             )
         )
+
+
+def resolve_command(command: Command, args: list[bytes]) -> Command | None:
+    """Return the command or subcommand of a request, or None if it has the wrong arity."""
+    if len(args) > 1 and command.subcommands:
+        command = command.subcommands.get(args[1].upper(), command)
+    return command if command.spec.accepts_arg_count(len(args)) else None
+
+
+class Call(NamedTuple):
+    """A command with its arguments."""
+
+    name: str
+    args: list[bytes]
+    keys: list[bytes]
+
+    @classmethod
+    def from_request(cls, command: Command, args: list[bytes]) -> Call:
+        """Copy a request's arguments, and find its keys."""
+        keys = command.key_finder(args) if command.key_finder else ()
+        return cls(command.full_name, list(args), list(keys))
+
+
+class MatchableRequest:
+    """The parts of a client's request that rules match."""
+
+    def __init__(self, name: str, calls: list[Call]) -> None:
+        self.name = name
+        #: The commands that the request runs: the request itself, or the transaction of an EXEC.
+        self.calls = calls
+        self.keys = [key for call in calls for key in call.keys]
+
+    def matches(self, rule: ScriptedReply) -> bool:
+        """Return whether a rule applies to the request, or to a command in its transaction."""
+        return rule.matches(self.name, self.keys) or any(
+            rule.matches(call.name, call.keys) for call in self.calls
+        )
+
+
+class RuleSet:
+    """The rules of one node. If several rules match a request, the oldest wins."""
+
+    def __init__(self) -> None:
+        self._rules: list[ScriptedReply] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._rules)
+
+    def add(self, rule: ScriptedReply) -> None:
+        """Add a rule."""
+        self._rules = [*self._rules, rule]
+
+    def discard(self, rule: ScriptedReply) -> None:
+        """Remove a rule, unless it has already been used up."""
+        self._rules = [each for each in self._rules if each.directory != rule.directory]
+
+    def clear(self) -> None:
+        """Remove all rules."""
+        self._rules = []
+
+    def claim_error(self, request: MatchableRequest) -> CommandError | None:
+        """Record that a request has arrived, and return the error to reject it with, if any."""
+        for rule in self._rules:
+            rule.record_arrival(request.name, request.keys)
+        for rule in self._rules:
+            if rule.error_text is not None and self._fires(rule, request):
+                return CommandError(rule.error_text.encode())
+        return None
+
+    def may_lose_reply(self, request: MatchableRequest) -> bool:
+        """Return whether `claim_lost_reply` could succeed for a request."""
+        return any(rule.error_text is None and request.matches(rule) for rule in self._rules)
+
+    def claim_lost_reply(self, request: MatchableRequest, reply: bytes) -> bool:
+        """Return whether to close the connection instead of sending a reply."""
+        # After an error such as MOVED or NOSCRIPT, it is the next attempt that runs the command.
+        return not reply.startswith(b"-") and any(
+            rule.error_text is None and self._fires(rule, request) for rule in self._rules
+        )
+
+    def _fires(self, rule: ScriptedReply, request: MatchableRequest) -> bool:
+        has_fired = request.matches(rule) and rule.claim()
+        if not rule.remaining_count:
+            self.discard(rule)
+        return has_fired
 
 
 class RuleFactory:

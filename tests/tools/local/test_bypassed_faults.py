@@ -165,13 +165,13 @@ def test_cluster_notices_a_tls_port_that_a_client_has_opened(listeners: Listener
 
 
 @pytest.mark.redis_server
-def test_lose_reply_rejects_requests_that_a_redis_node_would_answer() -> None:
-    with LocalCluster(2, 0, server={2: "redis-server"}) as cluster:
-        assert [cluster.primary_of(key).number for key in ("b", "a")] == [1, 2]
-        cluster.lose_reply(key="b").undo()
-        for key in ("a", None):
-            with pytest.raises(NotSupportedError, match="only Clustrio nodes"):
-                cluster.lose_reply(key=key)
+def test_scripted_replies_are_rejected_if_clients_of_redis_can_avoid_the_relay() -> None:
+    with LocalCluster(2, 0, server={2: "redis-server"}, options={"unixsocket": "s"}) as cluster:
+        cluster.inject_error("LOADING", node=1).undo()
+        with pytest.raises(NotSupportedError, match="node 2 has unixsocket set"):
+            cluster.inject_error("LOADING", node=2)
+        with pytest.raises(NotSupportedError, match="node 2 has unixsocket set"):
+            cluster.lose_reply()
 
 
 def test_faults_without_a_delay_or_a_link_are_rejected() -> None:

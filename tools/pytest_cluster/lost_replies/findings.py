@@ -10,8 +10,8 @@ from typing import Final
 
 import pytest
 
-from ...local.interception import NULL_REPLIES, Call
-from ...local.scripted import printable
+from ...local.interception import NULL_REPLIES
+from ...local.scripted import Call, printable
 from .origins import Line, Origins
 from .recording import CONFLICT, LOST_REPLY, NOSCRIPT, Fault, Run
 from .rules import KeyState, Suspicion
