@@ -199,7 +199,7 @@ class Conversation:
         unsent = self._replies
         unsent.data += data
         self._reply_parser.feed(data)
-        parts = []
+        parts: list[bytes] = []
         while self._is_parsing_replies() and (reply := self._next_reply()):
             rest = unsent.take_message(len(reply))
             is_paired = self._pending and not reply.startswith(b">")

@@ -1,6 +1,6 @@
 """`lose_reply()` and `inject_error()` behave the same on a server and on every kind of cluster."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
@@ -219,6 +219,7 @@ def test_blocked_client_that_disconnects_does_not_use_up_rule(target: Target) ->
 
 
 def test_heal_and_restart_discard_rules(target: Target) -> None:
+    undo_functions: list[Callable[[], object]]
     if isinstance(target, Server):
         undo_functions = [target.clear_injected_errors, target.restart]
     else:
