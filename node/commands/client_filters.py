@@ -55,7 +55,7 @@ def client_flags(session: Session) -> str:
         "S": session.kind is ClientKind.REPLICA,
         "M": session.kind is ClientKind.MASTER,
         "x": session.multi_queue is not None,
-        "b": session.current_wait is not None,
+        "b": session.is_blocked,
         "c": session.closes_after_reply,
         "A": session.is_closing_now,
     }

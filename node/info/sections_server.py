@@ -120,7 +120,7 @@ def clients_info(
 ) -> Sequence[InfoField]:
     """Report the number of connected and blocked clients, and any active pause."""
     sessions = list(clients.sessions.values())
-    waits = [session.current_wait for session in sessions if session.current_wait is not None]
+    waits = [wait for session in sessions if (wait := session.current_wait) and session.is_blocked]
     replica_count = [session.kind for session in sessions].count(ClientKind.REPLICA)
     with_features = [session for session in sessions if session.features]
     watches = [each.feature_state(ClientWatchState) for each in with_features]

@@ -33,7 +33,7 @@ POLLING_API_NAME: Final = (
     "epoll" if USES_LINUX_FEATURES else "select" if sys.platform == "win32" else "poll"
 )
 
-#: The compiled core serves only this many events of each poll, and ignores the rest.
+#: The most events that one poll returns, which limits the length of a pass.
 _EVENTS_PER_POLL_MAX: Final = 1024
 _WAIT_MAX_MS: Final = 3_600_000
 #: How often the sockets are polled while no thread can be started to wait for them.
@@ -167,7 +167,7 @@ class PortablePoller:
             # The order is always the same, so the last sockets would never be served.
             first = (self._event_fairness_offset + _EVENTS_PER_POLL_MAX) % len(events)
             self._event_fairness_offset = first
-            return events[first:] + events[:first]
+            return (events[first:] + events[:first])[:_EVENTS_PER_POLL_MAX]
         return events
 
     def watch(self, descriptor: int, *, writable: bool) -> None:

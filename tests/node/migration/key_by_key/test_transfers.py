@@ -102,10 +102,9 @@ def test_commands_on_key_being_migrated_wait_for_transfer(request_: tuple[Comman
     assert is_blocked(other)
     node.finish(transfer)
     assert not is_blocked(other)
-    assert other.session.request_backlog == [
-        [str(arg).encode() for arg in request_],
-        [b"PING"],
-    ]
+    unhindered = MigrateSourceNode().send_undecoded(request_, ("PING",))
+    assert node.machine.run_backlog(other.session) == unhindered
+    assert is_blocked(other) is (request_[0] == "MIGRATE")
 
 
 def test_migrate_does_not_block_commands_on_other_keys() -> None:
