@@ -39,11 +39,11 @@ class Turns:
         self._clients = clients
         self._loop = loop
         self.queue: dict[Session, None] = {}
-        #: Called when a client has joined the queue.
-        self.on_queued: Callable[[], None] = do_nothing
+        self._on_queued: Callable[[], None] = do_nothing
 
-    def limit_by_time(self) -> None:
-        """Start to end turns by time. The caller must keep serving the queue from now on."""
+    def limit_by_time(self, on_queued: Callable[[], None]) -> None:
+        """Start to end turns by time. `on_queued` must make sure that the queue is served."""
+        self._on_queued = on_queued
         self._loop.short_turn_ns = SHORT_TURN_NS
 
     def end_if_over(
@@ -71,7 +71,7 @@ class Turns:
         """Make a client wait for its next turn."""
         self.queue[session] = None
         self._clients.park(session, TurnWait(partial(self.queue.pop, session)))
-        self.on_queued()
+        self._on_queued()
 
     def take_queued(self, count_max: int) -> Iterator[Session]:
         """Yield the clients whose turn it is, until the time limit. The caller must resume each."""

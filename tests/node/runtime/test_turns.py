@@ -75,7 +75,11 @@ class TimedNode:
         self.now_ns = 1
         self.step_ns = 0
         self.machine.parts[NodeContext].timer_ns = self.read_clock
-        self.machine.turns.limit_by_time()
+        self.ended_turn_count = 0
+        self.machine.turns.limit_by_time(self._count_ended_turn)
+
+    def _count_ended_turn(self) -> None:
+        self.ended_turn_count += 1
 
     def read_clock(self, is_unix_time: bool = False) -> int:
         self.now_ns += self.step_ns
@@ -182,7 +186,7 @@ def _check_pipeline_after_wait(
     stats = client.session.context.request_stats
     gated_before = stats.gated_requests
     resume = timed.machine.process_remaining_input
-    releases = []
+    releases: list[object] = []
 
     def release_once() -> None:
         if not releases:
@@ -303,8 +307,6 @@ def test_no_request_is_lost_repeated_or_reordered_when_turns_end(
 
     timed.machine.gate.commands_by_original_name[b"LASTSAVE"].function = serve_others
     timed.step_ns = step_ns
-    queued: list[None] = []
-    timed.machine.turns.on_queued = lambda: queued.append(None)
     last_request, last_reply = {
         "quits": (b"QUIT\r\n", OK),
         "sends junk": (b"*x\r\n", b"-ERR Protocol error: invalid multibulk length\r\n"),
@@ -329,7 +331,7 @@ def test_no_request_is_lost_repeated_or_reordered_when_turns_end(
         assert [each.received for each in timed.clients] == expected
     for count in counts:
         assert [*map(int, timed.node.call("LRANGE", count, 0, -1))] == [*range(1, count + 1)]
-    assert len(queued) > len(counts)
+    assert timed.ended_turn_count > len(counts)
 
 
 @pytest.mark.posix
