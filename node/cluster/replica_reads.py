@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection
 
 from ...gossip.model.state import ClusterView, slots_in
 from ...slots.slotset import SlotSet
+from ..safeguards import Safeguards
 
 
 class ReplicaReads:
@@ -17,10 +18,12 @@ class ReplicaReads:
     def __init__(
         self,
         state: ClusterView,
+        safeguards: Safeguards,
         get_offset: Callable[[], int],
         on_change: Callable[[Collection[int]], None],
     ) -> None:
         self._state = state
+        self._safeguards = safeguards
         self._get_offset = get_offset
         self._on_change = on_change
         #: The slots that the primary has gained, possibly ahead of the stream.
@@ -87,6 +90,7 @@ class ReplicaReads:
 
     def _update(self) -> None:
         before = self.closed_mask
-        self.closed_mask = self._arriving_mask | self._unrecorded_mask
+        arriving_mask = self._arriving_mask if self._safeguards.redirects_reads_until_synced else 0
+        self.closed_mask = arriving_mask | self._unrecorded_mask
         if before != self.closed_mask:
             self._on_change([*slots_in(before ^ self.closed_mask)])

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from ...slots.randomness import RandomGenerator
 from ...slots.slotset import SlotSet
@@ -19,6 +19,7 @@ from ..data.load_compression import LoadCompressor
 from ..data.refresh import add_refresh_chore
 from ..data.timers import Timers
 from ..protocol_events import Observers
+from ..safeguards import Safeguards
 from .request_stats import RequestStats
 
 if TYPE_CHECKING:
@@ -51,9 +52,16 @@ class NodeContext:
     """The configuration, clock, random generator, data and statistics of one node."""
 
     def __init__(
-        self, config: Config, log: Log, rng: RandomGenerator, timer: Callable[[], int], clock: Clock
+        self,
+        config: Config,
+        log: Log,
+        rng: RandomGenerator,
+        timer: Callable[[], int],
+        clock: Clock,
+        safeguards: Safeguards,
     ) -> None:
         self.config = config
+        self.safeguards: Final = safeguards
         self.log = log
         self.rng = rng
         #: A monotonic clock in nanoseconds, to measure the run time of commands.

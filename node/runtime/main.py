@@ -30,11 +30,10 @@ def _write_pid_file(path: str, log: RedisLog) -> None:
 
 
 def run_server(
-    config: Config, path: str, make_server: ServerFactory | None, on_configured: Callable[[], None]
+    config: Config, path: str, make_server: ServerFactory, on_configured: Callable[[], None]
 ) -> int:
     """Start the server, run it, and return the exit code.
 
-    make_server: creates the server, or None for an ordinary `Server`.
     on_configured: called when the server has accepted its configuration, before it listens.
     """
     log = RedisLog(config.logfile, config.loglevel)
@@ -56,7 +55,7 @@ def run_server(
     enable_crash_reports(config)
     keep_title_updated(config, invoked_name(), path)
     try:
-        server = (make_server or Server)(config, log, path)
+        server = make_server(config, log, path)
         on_configured()
         server.open_listeners()
     except ConfigError as failure:

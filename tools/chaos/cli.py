@@ -205,7 +205,8 @@ def _add_plan_override_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--like-redis",
         action="store_true",
-        help="fail over only after the node timeout, and migrate slots key by key",
+        help="fail as Redis does, without Clustrio's fast failover, atomic migrations and "
+        "safeguards",
     )
 
 

@@ -7,9 +7,10 @@ a fault, and is confirmed with an empty line on standard output.
 import contextlib
 import json
 import os
+import threading
 from collections.abc import Mapping
 from pathlib import Path
-from typing import IO, Any, NoReturn
+from typing import IO, Any, Final, NoReturn
 
 import trio
 
@@ -20,11 +21,15 @@ from ...node.runtime.clients.listeners import CannotListenError
 from ...node.runtime.system.crashes import exit_on_out_of_memory
 from ...node.runtime.system.garbage import tune_garbage_collector
 from ...node.runtime.system.process_title import SERVER_NAME, keep_title_updated
+from ...node.safeguards import Safeguards
 from ...node.version import REDIS_VERSION
 from ..discovery.directories import LOG_FILE
 from .full_disk import FillableDisk
 from .node_server import EmbeddableServer
 from .scripted import ScriptedReply
+
+#: During a command that takes longer than this, a node is paused wherever it is.
+_HOLD_TIMEOUT_S: Final = 2.0
 
 
 def main() -> NoReturn:
@@ -63,6 +68,7 @@ def _serve(launch: Mapping[str, Any], fault_pipe: IO[bytes], confirmation_pipe: 
             own_process=True,
             disk=None if children.CAN_BLOCK_FILE_WRITES else disk,
             origin=launch["origin"],
+            safeguards=Safeguards(**launch["safeguards"]),
         )
         server.listen_and_load_config(is_fresh=launch["is_fresh"], reports=launch["reports"])
         server.set_clock_offset(launch["clock_offset_ms"])
@@ -76,11 +82,16 @@ def _serve(launch: Mapping[str, Any], fault_pipe: IO[bytes], confirmation_pipe: 
     tune_garbage_collector()
 
     def obey(token: trio.lowlevel.TrioToken) -> None:
+        released = threading.Event()
         # Either this node or its parent may exit at any time.
         with contextlib.suppress(OSError, trio.RunFinishedError):
             for action, value in map(json.loads, fault_pipe):
                 if action == "disk":
                     disk.set_full(is_full=value)
+                elif action == "hold":
+                    released = _hold_between_passes(server, token)
+                elif action == "release":
+                    released.set()
                 elif action == "clock":
                     trio.from_thread.run_sync(server.move_clock, value, trio_token=token)
                 else:
@@ -98,6 +109,23 @@ def _serve(launch: Mapping[str, Any], fault_pipe: IO[bytes], confirmation_pipe: 
 
     with exit_on_out_of_memory(server.log):
         return trio.run(serve, clock=ServeWhileIdleClock(server.plane))
+
+
+def _hold_between_passes(
+    server: EmbeddableServer, token: trio.lowlevel.TrioToken
+) -> threading.Event:
+    """Block the node until the returned event is set. It then serves its clients first."""
+    held = threading.Event()
+    released = threading.Event()
+
+    def hold() -> None:
+        held.set()
+        released.wait()
+        server.serve_waiting_clients()
+
+    token.run_sync_soon(hold)
+    held.wait(_HOLD_TIMEOUT_S)
+    return released
 
 
 def _update_scripted_replies(

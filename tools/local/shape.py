@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import frozen
 
+from ...node.safeguards import ALL_SAFEGUARDS, NO_SAFEGUARDS, Safeguards
 from ..discovery.directories import LOG_FILE
 from .errors import LocalServerError
 from .ports import HOST as HOST
@@ -222,6 +223,19 @@ def server_directives(
     ]
 
 
+def choose_safeguards(
+    directives: Sequence[tuple[str, str]] = (), *, like_redis: bool
+) -> Safeguards:
+    """Return the safeguards of a server with these directives."""
+    return NO_SAFEGUARDS if like_redis and _has_redis_counterpart(directives) else ALL_SAFEGUARDS
+
+
+def _has_redis_counterpart(directives: Sequence[tuple[str, str]]) -> bool:
+    """Return false for a self-managing or durable node, whose guarantees need the safeguards."""
+    values = dict(directives)
+    return not values.get("cluster-join") and values.get("cluster-durable", "no").lower() == "no"
+
+
 def node_directives(
     plan: NodePlan,
     node_timeout_ms: int,
@@ -248,6 +262,9 @@ def node_directives(
     if like_redis:
         # Behave like Redis Cluster, which always waits for the node timeout before failing over.
         options.append((_FAST_FAILOVER_DIRECTIVE, "no"))
+    if like_redis and not plan.server_command and _has_redis_counterpart(extra):
+        # A restarted primary serves whatever it has loaded, and its replicas copy that.
+        options.append(("cluster-refuse-stale-primary", "no"))
     # External servers would refuse to start with this directive.
     options = [
         each

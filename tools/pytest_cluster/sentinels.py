@@ -43,6 +43,7 @@ def redis_sentinel_proc(
             name=name,
             down_after_ms=down_after_ms,
             server=executable or CLUSTRIO_SERVER_COMMAND,
+            like_redis=get_bool_setting(request.config, "like_redis"),
             options=options,
         )
         with cleanup_in_this_process() as stack:

@@ -30,7 +30,11 @@ SETTING_DEFINITIONS: Final = (
     ("mix", "no", "yes: run the external server on every other node only"),
     ("port", "", "the first port (default: free ports)"),
     ("node_timeout", "", "cluster-node-timeout in ms (default: 1000, or more on a busy machine)"),
-    ("like_redis", "yes", "no: use Clustrio's fast failover and atomic slot migrations"),
+    (
+        "like_redis",
+        "yes",
+        "no: use Clustrio's safeguards, fast failover and atomic migrations",
+    ),
     ("start_timeout", "60", "cluster startup timeout in seconds"),
     ("options", "", "directives for every node, such as 'maxmemory=10mb appendonly=no'"),
     ("seed", "", "random seed for node IDs, elections and faults; printed when a test fails"),

@@ -11,6 +11,7 @@ from ...node.__main__ import serve
 from ...node.config import ConfigError, join_config_sources
 from ...node.config.syntax import parse_command_line
 from ...node.runtime.system.config_files import DiskFiles
+from ...node.safeguards import ALL_SAFEGUARDS, Safeguards
 from ...node.version import REDIS_VERSION
 from ..common.argument_parsing import Parser
 from .config_file import parse_configuration
@@ -49,7 +50,7 @@ def make_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def main(args: Sequence[str]) -> int:
+def main(args: Sequence[str], safeguards: Safeguards = ALL_SAFEGUARDS) -> int:
     """Run the command and return its exit code."""
     args = [arg for arg in args if arg != "--sentinel"]
     if any(arg in ("-h", "--help") for arg in args):
@@ -72,7 +73,7 @@ def main(args: Sequence[str]) -> int:
         text = join_config_sources(DiskFiles().read(path), "", line.directive_lines)
         if not os.access(path, os.W_OK):
             raise PermissionError(13, "the file must be writable to store the sentinel's state")
-        config, state = parse_configuration(text, now_ms())
+        config, state = parse_configuration(text, now_ms(), safeguards)
     except ConfigError as problem:
         print(problem.fatal_message(REDIS_VERSION), file=sys.stderr)
         return 1

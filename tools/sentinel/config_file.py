@@ -8,28 +8,31 @@ from ...node.config.rewrite import RewriteError
 from ...node.config.store import replace_sentinel_lines
 from ...node.config.syntax import split_args
 from ...node.runtime.system.config_files import DiskFiles
+from ...node.safeguards import ALL_SAFEGUARDS, Safeguards
 from .core.state import SentinelState
 from .core.storage import SettingError, apply_config_line, config_lines, load_order_key
 
 
-def parse_configuration(text: str, now: int) -> tuple[Config, SentinelState]:
+def parse_configuration(
+    text: str, now: int, safeguards: Safeguards = ALL_SAFEGUARDS
+) -> tuple[Config, SentinelState]:
     """Parse a sentinel configuration, or raise a ConfigError that identifies the bad line."""
     config = Config(DiskFiles(), directory=os.getcwd(), is_sentinel=True)
     config.load(text)
-    state = _parse_state(text, now)
+    state = _parse_state(text, now, safeguards)
     state.own_port = (config.tls_replication and config.tls_port) or config.port
     state.own_password = config.requirepass or ""
     return config, state
 
 
-def _parse_state(text: str, now: int) -> SentinelState:
+def _parse_state(text: str, now: int, safeguards: Safeguards = ALL_SAFEGUARDS) -> SentinelState:
     """Parse the `sentinel` lines, or raise ConfigFileError."""
     lines: list[tuple[int, str, list[str]]] = []
     for number, line in enumerate(text.split("\n"), 1):
         tokens = [] if line.strip().startswith("#") else split_args(line) or []
         if len(tokens) > 1 and tokens[0].lower() == "sentinel":
             lines.append((number, line, tokens[1:]))
-    state = SentinelState(my_id=os.urandom(20).hex())
+    state = SentinelState(my_id=os.urandom(20).hex(), safeguards=safeguards)
     for number, line, tokens in sorted(lines, key=lambda each: load_order_key(each[2])):
         try:
             apply_config_line(state, tokens, now)

@@ -27,7 +27,14 @@ _PATHS_BY_LAYER: Final = (
     # These only depend on `slots` and `gossip`, so that they can run without a node.
     ("node/planner/rules",),
     ("node/durable/raft", "node/planner/protocol"),
-    ("node/callbacks", "node/errors", "node/protocol_events", "node/version", "node/values"),
+    (
+        "node/callbacks",
+        "node/errors",
+        "node/protocol_events",
+        "node/safeguards",
+        "node/version",
+        "node/values",
+    ),
     ("node/config", "node/resp"),
     ("node/core/state", "node/core/waiters"),
     ("node/core/call",),

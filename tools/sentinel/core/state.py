@@ -10,6 +10,7 @@ from typing import Final
 
 from attrs import define, field, fields
 
+from ....node.safeguards import ALL_SAFEGUARDS, Safeguards
 from ....slots.address import Address
 
 #: Redis' default for `replica-priority`.
@@ -125,7 +126,8 @@ class Replica(DataInstance):
     primary_changed_at: int = 0
     reconf_state: ReconfState = ReconfState.NONE
     reconf_sent_at: int = 0
-    was_primary: bool = False
+    #: Set for a replaced primary, which is demoted as soon as it reports that role again.
+    skips_demotion_grace: bool = False
 
     @property
     def name(self) -> str:
@@ -175,6 +177,8 @@ class Failover:
     epoch: int
     started_at: int
     is_forced: bool = False
+    #: Whether the primary's writes are paused before the promotion, and it is demoted right after.
+    is_handover: bool = False
     stage: FailoverStage = FailoverStage.ELECTION
     stage_entered_at: int = 0
     promoted_replica: Replica | None = None
@@ -261,6 +265,7 @@ class SentinelState:
     current_epoch: int = 0
     primaries: dict[str, Primary] = field(factory=dict)
     timings: Timings = field(factory=Timings)
+    safeguards: Safeguards = ALL_SAFEGUARDS
     tilt_since: int | None = None
     script_jobs: list[ScriptJob] = field(factory=list)
     link_by_connection_id: dict[int, Link] = field(factory=dict)

@@ -37,7 +37,7 @@ def switch_primary_address(turn: SentinelTurn, primary: Primary, address: Addres
             continue
         if replica is None:
             added.link = old_link
-            added.was_primary = True
+            added.skips_demotion_grace = state.safeguards.demotes_returning_primary_immediately
         else:
             _copy_replica_state(replica, added)
         turn.emit_instance_event(LogLevel.NOTICE, "+slave", added)
@@ -59,7 +59,7 @@ def _copy_replica_state(old: Replica, new: Replica) -> None:
     new.primary_host = old.primary_host
     new.primary_port = old.primary_port
     new.reported_role = old.reported_role
-    new.was_primary = old.was_primary
+    new.skips_demotion_grace = old.skips_demotion_grace
 
 
 def _reset_failover_state(turn: SentinelTurn, primary: Primary) -> None:

@@ -1,0 +1,44 @@
+"""The protections that Clustrio has and Redis doesn't, apart from those that have a directive.
+
+A test that only passes because Clustrio is safer says nothing about an application that runs on
+Redis, so the servers for a user's tests are built with `NO_SAFEGUARDS`. These are deliberately not
+directives: no configuration file, command line or command can turn them off.
+
+Each field is read in one place, and an accident in `tools/dev/accidents` depends on it.
+"""
+
+from typing import Final
+
+from attrs import fields_dict, frozen
+
+
+@frozen(kw_only=True)
+class Safeguards:
+    """The safeguards of a node or a sentinel. They are fixed when it is built."""
+
+    #: A primary that has stalled checks whether it may have been replaced before it serves the next
+    #: request. Redis only checks periodically.
+    checks_lease_before_serving: bool = True
+    #: A node sends heartbeats during a script. Redis is silent until `busy-reply-threshold`, so it
+    #: may be replaced.
+    sends_heartbeats_during_scripts: bool = True
+    #: A replica redirects reads of slots whose keys it hasn't received yet. Redis reports these
+    #: keys as missing.
+    redirects_reads_until_synced: bool = True
+    #: MIGRATE only deletes the keys of an open slot once the target's replicas have them. Redis
+    #: deletes them when the target replies.
+    waits_for_replicas_in_migrate: bool = True
+    #: A primary that is demoted answers its blocked clients with MOVED. Redis answers UNBLOCKED,
+    #: which not every library retries.
+    redirects_blocked_clients_on_demotion: bool = True
+    #: Clients stay connected after a change of role has unblocked them. Redis disconnects them.
+    keeps_unblocked_clients_connected: bool = True
+    #: SENTINEL FAILOVER pauses writes until the replica has caught up, and then demotes the old
+    #: primary. Redis lets it accept writes, and loses them.
+    hands_over_in_sentinel_failover: bool = True
+    #: A sentinel demotes a replaced primary as soon as it returns. Redis waits about ten seconds.
+    demotes_returning_primary_immediately: bool = True
+
+
+ALL_SAFEGUARDS: Final = Safeguards()
+NO_SAFEGUARDS: Final = Safeguards(**dict.fromkeys(fields_dict(Safeguards), False))
