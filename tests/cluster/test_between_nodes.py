@@ -12,6 +12,7 @@ from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..support.raw import simple
 from ..support.servers import client_of
@@ -32,7 +33,8 @@ def nodes() -> Iterator[list[Node]]:
         0,
         mode=THREADS_MODE,
         node_timeout_ms=LONG_NODE_TIMEOUT_MS,
-        options=options,
+        like_redis=False,
+        options={**NO_FAST_FAILOVER, **options},
         _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         yield cluster.nodes

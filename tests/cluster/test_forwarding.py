@@ -15,8 +15,11 @@ from clustrio.node.dispatch.session import Session
 from clustrio.node.runtime.forwarding.forwarding import Forwarder
 from clustrio.node.runtime.forwarding.relaying import Relay
 from clustrio.slots.hashing import key_slot
+from clustrio.slots.slotset import SlotSet
 from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.resharding import move_slots, wait_for_gossip
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..support.memory_node import MemoryNode
 from ..support.platforms import is_readable
@@ -108,7 +111,14 @@ NONSENSE a"""
 def new_cluster() -> LocalCluster:
     # A long node timeout prevents failovers on a slow machine.
     options = {"cluster-forward": "yes"}
-    return LocalCluster(3, 0, mode=THREADS_MODE, node_timeout_ms=60_000, options=options)
+    return LocalCluster(
+        3,
+        0,
+        mode=THREADS_MODE,
+        node_timeout_ms=60_000,
+        like_redis=False,
+        options={**NO_FAST_FAILOVER, **options},
+    )
 
 
 @pytest.fixture(scope="module")
@@ -416,7 +426,10 @@ def test_exec_aborts_if_watched_key_changed_on_its_previous_owner(watches_again:
         for client in clients:
             assert client.call("WATCH", "b") == OK
         cluster.primary_of("b").call("SET", "b", 5)
-        cluster.migrate(key_slot(b"b"), cluster.primary_of("c"))
+        slots = SlotSet.of([key_slot(b"b")])
+        target = cluster.primary_of("c")
+        move_slots(cluster.primary_of("b"), target, slots, "keys")
+        wait_for_gossip(target, slots, cluster.nodes)
         increment = [[b"MULTI"], [b"INCR", b"b"], [b"EXEC"]]
         for client in clients:
             if watches_again:

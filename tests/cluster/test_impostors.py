@@ -15,6 +15,7 @@ import pytest
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..support.servers import client_of
 from ..support.slot_moves import migrate_slot_range, start_slot_migration, wait_for_migration_end
@@ -39,7 +40,8 @@ def two_shards(replicas: int, **options: str) -> Iterator[tuple[LocalCluster, in
             2,
             replicas,
             node_timeout_ms=LONG_NODE_TIMEOUT_MS,
-            options={"cluster-secret": SECRET, **options},
+            like_redis=False,
+            options={**NO_FAST_FAILOVER, "cluster-secret": SECRET, **options},
             extra_options=lambda node: extra.get(node.index, {}),
             _internal=NO_RELAY_OPTIONS,
         ) as cluster:

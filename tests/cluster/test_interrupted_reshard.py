@@ -11,6 +11,7 @@ from redis.exceptions import AskError, MovedError
 from clustrio.slots.hashing import hash_tag_for_slot, key_slot
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..support.admin_commands import run_admin
 from ..support.engines import REDIS_8_8
@@ -31,7 +32,9 @@ def test_fix_and_rebalance_work_while_primary_of_half_moved_slot_stays_dead(
     victim: str, tool: str
 ) -> None:
     keys = [f"{{b}}{number}" for number in range(20)]
-    with LocalCluster(3, 1, mode="processes", node_timeout_ms=3000) as cluster:
+    with LocalCluster(
+        3, 1, mode="processes", node_timeout_ms=3000, like_redis=False, options=NO_FAST_FAILOVER
+    ) as cluster:
         source, target, third = map(cluster.primary_of, "bca")
         for key in keys:
             source.call("SET", key, key)
@@ -128,7 +131,13 @@ def test_clustrio_serves_all_keys_after_a_crash_during_a_reshard(
     total = Counter[str]()
     for _ in range(ROUNDS):
         with LocalCluster(
-            3, 1, mode="processes", server=program, _internal=NO_RELAY_OPTIONS
+            3,
+            1,
+            mode="processes",
+            server=program,
+            like_redis=False,
+            options=NO_FAST_FAILOVER,
+            _internal=NO_RELAY_OPTIONS,
         ) as cluster:
             total.update(interrupt_reshard(cluster, victim, rng))
     print(f"{server}, {ROUNDS} crashes of the {victim}: {dict(total)}")

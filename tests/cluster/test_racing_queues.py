@@ -15,6 +15,7 @@ import redis
 
 from clustrio import LocalCluster
 from clustrio.slots.hashing import key_slot
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..support.waiting import wait_for
 
@@ -127,7 +128,14 @@ def test_blocked_workers_get_each_job_once_and_their_replies_in_order(
     replicas = int(migration == "failover")
     with ExitStack() as stack:
         cluster = stack.enter_context(
-            LocalCluster(2, replicas, mode="processes", node_timeout_ms=60_000, options=options)
+            LocalCluster(
+                2,
+                replicas,
+                mode="processes",
+                node_timeout_ms=60_000,
+                like_redis=False,
+                options={**NO_FAST_FAILOVER, **options},
+            )
         )
         ports = [node.port for node in cluster.nodes]
         homes = cycle(ports if forwards == "yes" else [None])

@@ -79,6 +79,7 @@ def test_cluster_secret_can_be_added_rotated_and_removed_without_outage() -> Non
         0,
         mode=THREADS_MODE,
         node_timeout_ms=LONG_NODE_TIMEOUT_MS,
+        like_redis=False,
         options=options,
         _internal=NO_RELAY_OPTIONS,
     ) as cluster:
@@ -156,7 +157,12 @@ def test_bus_handshake_disconnect_is_only_logged_the_second_time(tmp_path: Path)
 def test_secret_mismatch_does_not_trigger_fast_failover() -> None:
     options = {"cluster-secret": NEW, "cluster-fast-failover": "yes"}
     with LocalCluster(
-        4, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options, _internal=NO_RELAY_OPTIONS
+        4,
+        0,
+        node_timeout_ms=LONG_NODE_TIMEOUT_MS,
+        like_redis=False,
+        options=options,
+        _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         first, _, mismatched, crashed = cluster.nodes
         mismatched_id = mismatched.node_id

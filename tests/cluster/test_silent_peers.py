@@ -11,6 +11,7 @@ from clustrio.node.platforms.sockets import drop_incoming_packets
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..support.admin_commands import run_admin
 from ..support.raw import bulk, simple
@@ -33,7 +34,12 @@ def shard() -> Iterator[LocalCluster]:
     """A primary and two replicas that never fail over automatically."""
     options = {"repl-timeout": "3", "repl-ping-replica-period": "1", "shutdown-timeout": "1"}
     with LocalCluster(
-        1, 2, mode="processes", node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options
+        1,
+        2,
+        mode="processes",
+        node_timeout_ms=LONG_NODE_TIMEOUT_MS,
+        like_redis=False,
+        options={**NO_FAST_FAILOVER, **options},
     ) as cluster:
         yield cluster
 

@@ -21,6 +21,7 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 from clustrio.tools.local.views import wait_while_pending
 
 from ..support.admin_commands import run_admin, slot_of
@@ -256,6 +257,8 @@ def test_clustrio_and_redis_restart_from_each_others_nodes_conf() -> None:
         server={2: redis, 5: redis},
         mode="processes",
         node_timeout_ms=TIMEOUT_MS,
+        like_redis=False,
+        options=NO_FAST_FAILOVER,
         _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         nodes = cluster.nodes

@@ -14,6 +14,7 @@ import pytest
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..support.admin_commands import flush_cluster, run_admin, slot_of
 from ..support.raw import RawClient
@@ -41,7 +42,8 @@ def shared() -> Iterator[tuple[LocalCluster, list[int]]]:
             mode="processes",
             seed=1,
             node_timeout_ms=30_000,
-            options=OPTIONS,
+            like_redis=False,
+            options={**NO_FAST_FAILOVER, **OPTIONS},
             _internal=NO_RELAY_OPTIONS,
         )
         links = exits.enter_context(ExitStack())

@@ -17,6 +17,7 @@ from clustrio.tools.local.bootstrap import running_node_processes
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from .forked import run_command
 
@@ -97,6 +98,7 @@ def new_cluster(
     """
     others = {"redis": "redis-server", "mixed": "redis-server"}
     others |= {"valkey": "valkey-server", "mixed-valkey": "valkey-server"}
+    persistence = {"appendonly": "yes", "appendfsync": "always"} if is_durable else {}
     return LocalCluster(
         primaries,
         replicas,
@@ -105,7 +107,8 @@ def new_cluster(
         mix=kind.startswith("mixed"),
         node_timeout_ms=node_timeout_ms,
         seed=1,
-        options={"appendonly": "yes", "appendfsync": "always"} if is_durable else None,
+        like_redis=False,
+        options={**NO_FAST_FAILOVER, **persistence},
         _internal=NO_RELAY_OPTIONS,
     )
 

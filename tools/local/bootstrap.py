@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from .cluster import PROCESSES_MODE, LocalCluster
 from .internal_options import NO_RELAY_OPTIONS
 from .node import Node
-from .shape import HOST, slot_ranges
+from .shape import HOST, NO_FAST_FAILOVER, slot_ranges
 from .views import take_snapshot, unhealthy_reason, wait_while_pending
 
 
@@ -22,7 +22,8 @@ def running_node_processes(
 ) -> Iterator[list[Node]]:
     """Start the given numbers of Clustrio and Redis nodes as processes, in that order.
 
-    `replicas` is the number of replicas per primary. The primaries come first.
+    `replicas` is the number of replicas per primary. The primaries come first. Clustrio's nodes
+    have their safeguards, but by default no fast failover.
     """
     node_count = clustrio_count + redis_count
     shard_count = node_count // (1 + replicas)
@@ -34,7 +35,8 @@ def running_node_processes(
         server=dict.fromkeys(redis_node_numbers, "redis-server"),
         formed=formed,
         node_timeout_ms=timeout_ms,
-        options=options,
+        like_redis=False,
+        options={**NO_FAST_FAILOVER, **(options or {})},
         _internal=NO_RELAY_OPTIONS,
     ) as cluster:
         yield cluster.nodes

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 SLOT_COUNT: Final = 16_384
 NODES_CONF_FILE: Final = "nodes.conf"
 _FAST_FAILOVER_DIRECTIVE: Final = "cluster-fast-failover"
+#: With `like_redis=False`, these options keep the safeguards, but wait for the node timeout.
+NO_FAST_FAILOVER: Final[Mapping[str, str]] = {_FAST_FAILOVER_DIRECTIVE: "no"}
 _ZONES: Final = ("zone-a", "zone-b", "zone-c")
 
 

@@ -27,6 +27,7 @@ from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
 from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 from clustrio.tools.proxy.pubsub import ChannelListener
 from clustrio.tools.proxy.server import open_proxy
 
@@ -54,7 +55,14 @@ def _disable_fatal_bugs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def new_cluster() -> LocalCluster:
     options = {"cluster-forward": "yes"}
-    return LocalCluster(2, 0, mode=THREADS_MODE, node_timeout_ms=60_000, options=options)
+    return LocalCluster(
+        2,
+        0,
+        mode=THREADS_MODE,
+        node_timeout_ms=60_000,
+        like_redis=False,
+        options={**NO_FAST_FAILOVER, **options},
+    )
 
 
 @pytest.fixture(scope="module")

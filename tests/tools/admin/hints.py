@@ -10,6 +10,7 @@ from clustrio.tools.__main__ import main
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ...support.admin_commands import Result
 
@@ -57,5 +58,7 @@ def make_cluster(primaries: int, replicas: int = 0, *, formed: bool = True) -> L
         mode="processes",
         formed=formed,
         node_timeout_ms=_NODE_TIMEOUT_MS,
+        like_redis=False,
+        options=NO_FAST_FAILOVER,
         _internal=NO_RELAY_OPTIONS,
     )

@@ -7,12 +7,14 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from clustrio.slots.address import Address
+from clustrio.slots.slotset import SlotSet
 from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.admin.stray_keys import find_stray_keys
 from clustrio.tools.admin.topology import Cluster
 from clustrio.tools.discovery.errors import LocalServerError
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.resharding import move_slots
 
 from ...support.admin_commands import (
     CLUSTRIO_AND_MIXED_KINDS,
@@ -216,7 +218,7 @@ def test_half_moved_slot_stays_open_on_target_if_source_refuses_to_resume(
         run_admin("fix", third.address, "--yes").assert_exit_code(1)
         assert SLOT in other.myself().importing
         with pytest.raises(LocalServerError, match="NOPERM"):
-            cluster.migrate(SLOT, other)
+            move_slots(owner, other, SlotSet.of([SLOT]), "keys")
         assert SLOT in other.myself().importing
     finally:
         owner.call("ACL", "SETUSER", "default", "+@all")

@@ -21,6 +21,7 @@ from clustrio.tools.cli.cli import make_parser
 from clustrio.tools.common.tls import TlsSettings
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ...support.admin_commands import assert_keys_intact, new_cluster, slot_of, write_keys
 from ...support.servers import start_clustrio
@@ -241,7 +242,8 @@ def test_cli_hints_reset_node_of_other_cluster_and_add_missing_replica(
 
 @pytest.mark.slow
 def test_check_hint_ends_the_wait_of_a_restarted_replica(operator: HintRunner) -> None:
-    with LocalCluster(3, 1, mode="processes", options={"appendonly": "yes"}) as cluster:
+    options = {**NO_FAST_FAILOVER, "appendonly": "yes"}
+    with LocalCluster(3, 1, mode="processes", like_redis=False, options=options) as cluster:
         primary = cluster.primary_of("key")
         (replica,) = cluster.replicas_of(primary)
         seed = next(node for node in cluster.current_primaries() if node is not primary)

@@ -21,7 +21,7 @@ from clustrio.tools.common.wire import CallError, connect, encode
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.shape import HOST
+from clustrio.tools.local.shape import HOST, NO_FAST_FAILOVER
 
 from ..workloads.outages import DURABLE_OPTIONS
 from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS
@@ -63,13 +63,15 @@ class PrimaryUnderLoad:
 
 
 def _new_shard(name: str, command: ClusterServer) -> LocalCluster:
+    options = DURABLE_OPTIONS if name == DURABLE else {"appendonly": "yes"}
     return LocalCluster(
         primaries=1,
         replicas=2,
         mode="processes",
         server=command,
         node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
-        options=DURABLE_OPTIONS if name == DURABLE else {"appendonly": "yes"},
+        like_redis=False,
+        options={**NO_FAST_FAILOVER, **options},
         _internal=NO_RELAY_OPTIONS,
     )
 

@@ -25,6 +25,7 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
 from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..workloads.checked import CheckedWorkload, PerThreadStringsModel
 from ..workloads.clients import NonRetryingClient
@@ -262,7 +263,9 @@ def _clusters(
                 mode="processes",
                 server=command,
                 node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
+                like_redis=False,
                 options={
+                    **NO_FAST_FAILOVER,
                     "appendonly": "yes" if replicas else "no",
                     "auto-aof-rewrite-percentage": "0",
                 },
