@@ -141,6 +141,12 @@ def test_local_cluster_reset_restores_nodes_roles_and_slots(cluster: LocalCluste
     assert [cluster.primary_of_slot(slot).index for slot in (0, 6000, 16_383)] == [0, 1, 2]
 
 
+def test_replicas_reach_their_primaries_at_the_first_attempt() -> None:
+    """They only retry after a second, which would slow down every start and reset."""
+    with LocalCluster(mode="threads", node_timeout_ms=LONG_NODE_TIMEOUT_MS) as cluster:
+        assert [node for node in cluster if "Error condition on socket" in node.log()] == []
+
+
 def test_local_cluster_reset_undoes_failover_that_happens_during_reset(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -4,8 +4,15 @@ import pytest
 
 from clustrio.gossip.model.nodes_conf import decode_nodes_conf
 from clustrio.gossip.protocol.messages import NodeFlag
+from clustrio.node.safeguards import ALL_SAFEGUARDS, NO_SAFEGUARDS
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.shape import check_shape, initial_nodes_conf, node_directives, slot_ranges
+from clustrio.tools.local.shape import (
+    check_shape,
+    choose_safeguards,
+    initial_nodes_conf,
+    node_directives,
+    slot_ranges,
+)
 
 from ...support.node_plans import make_node_plans
 
@@ -61,3 +68,22 @@ def test_user_supplied_node_options_override_presets() -> None:
 def test_invalid_primary_or_replica_count_is_rejected(primaries: int, replicas: int) -> None:
     with pytest.raises(LocalServerError):
         check_shape(primaries, replicas)
+
+
+@pytest.mark.parametrize(
+    ("extra", "like_redis", "has_safeguards"),
+    [
+        ([], True, False),
+        ([], False, True),
+        ([("cluster-durable", "no")], True, False),
+        ([("cluster-durable", "YES")], True, True),
+        ([("cluster-join", "127.0.0.1:7001")], True, True),
+    ],
+)
+def test_only_nodes_that_imitate_redis_have_no_safeguards(
+    extra: list[tuple[str, str]], like_redis: bool, has_safeguards: bool
+) -> None:
+    options = node_directives(make_node_plans()[0], 700, extra, like_redis=like_redis)
+    expected = ALL_SAFEGUARDS if has_safeguards else NO_SAFEGUARDS
+    assert choose_safeguards(options, like_redis=like_redis) == expected
+    assert ("cluster-refuse-stale-primary" not in dict(options)) == has_safeguards
