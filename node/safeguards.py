@@ -1,4 +1,4 @@
-"""The protections that Clustrio has and Redis doesn't, apart from those that have a directive.
+"""Protections that Clustrio has and Redis doesn't, and that a test server can be built without.
 
 A test that only passes because Clustrio is safer says nothing about an application that runs on
 Redis, so the servers for a user's tests are built with `NO_SAFEGUARDS`. These are deliberately not

@@ -1,0 +1,1 @@
+"""Production accidents, and what a client observes on Redis, Valkey and Clustrio."""

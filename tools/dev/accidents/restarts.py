@@ -1,0 +1,169 @@
+"""Restarts."""
+
+import time
+from pathlib import Path
+from typing import Final
+
+from clustrio import LocalCluster
+from clustrio.tools.local.node import Node
+
+from .client import (
+    KEY,
+    KEYS,
+    Client,
+    Observations,
+    count_keys,
+    find_shard,
+    replicate_keys,
+    retry,
+    write_keys,
+)
+from .declaring import NODE_TIMEOUT_MS, NODE_TIMEOUT_S, in_cluster
+
+#: With these options, a node takes seconds to load `KEYS`, and replies in the meantime.
+SLOW_LOADING: Final = {
+    "key-load-delay": "40000",
+    "loading-process-events-interval-bytes": "1024",
+    "rdbcompression": "no",
+}
+
+
+@in_cluster(depends_on=("cluster-refuse-stale-primary",))
+def restart_without_persistence(cluster: LocalCluster) -> Observations:
+    """A primary without persistence crashes, and restarts immediately."""
+    primary, _ = find_shard(cluster)
+    replicate_keys(primary)
+    primary.restart()
+    cluster.wait_for_ok()
+    return {"keys left of 100": count_keys(cluster)}
+
+
+@in_cluster(depends_on=("cluster-refuse-stale-primary",))
+def graceful_restart_without_persistence(cluster: LocalCluster) -> Observations:
+    """A primary without persistence is shut down, and restarts immediately."""
+    primary, _ = find_shard(cluster)
+    replicate_keys(primary)
+    primary.stop()
+    primary.restart()
+    cluster.wait_for_ok()
+    return {"keys left of 100": count_keys(cluster)}
+
+
+@in_cluster(depends_on=("cluster-refuse-stale-primary",))
+def restart_with_old_snapshot(cluster: LocalCluster) -> Observations:
+    """A primary restarts with a snapshot that has half of its keys."""
+    primary, _ = find_shard(cluster)
+    replicate_keys(primary, KEYS[:50])
+    primary.call("SAVE")
+    replicate_keys(primary, KEYS[50:])
+    primary.restart()
+    cluster.wait_for_ok()
+    return {"keys left of 100": count_keys(cluster)}
+
+
+@in_cluster(options={"save": "3600 1"}, depends_on=("cluster-refuse-stale-primary",))
+def shard_restarts_with_newer_replica(cluster: LocalCluster) -> Observations:
+    """A whole shard restarts, and only its replica has a snapshot."""
+    primary, replica = find_shard(cluster)
+    replicate_keys(primary)
+    replica.call("SAVE")
+    replica.kill()
+    primary.kill()
+    replica.restart()
+    primary.restart()
+    cluster.wait_for_ok()
+    return {"keys left of 100": count_keys(cluster)}
+
+
+@in_cluster(options={"appendonly": "yes"})
+def restart_with_aof(cluster: LocalCluster) -> Observations:
+    """A primary with an AOF crashes, and restarts immediately."""
+    primary, _ = find_shard(cluster)
+    replicate_keys(primary)
+    primary.restart()
+    cluster.wait_for_ok()
+    return {"keys left of 100": count_keys(cluster)}
+
+
+def _use_aof_after_first_snapshot(node: Node) -> dict[str, str]:
+    return {"appendonly": "yes" if (node.directory / "dump.rdb").exists() else "no"}
+
+
+@in_cluster(
+    primaries=1,
+    replicas=0,
+    extra_options=_use_aof_after_first_snapshot,
+    difference="Clustrio loads the snapshot if there is no AOF yet. This is an operator's mistake "
+    "that an application can't handle, so a test cluster doesn't imitate it.",
+)
+def aof_turned_on_in_config_file(cluster: LocalCluster) -> Observations:
+    """An operator turns on the AOF in the configuration file, and restarts the node."""
+    primary = cluster.primary_of(KEY)
+    write_keys(primary)
+    primary.call("SAVE")
+    primary.restart()
+    return {"keys left of 100": count_keys(cluster)}
+
+
+@in_cluster(node_timeout_ms=NODE_TIMEOUT_MS, options={"appendonly": "yes"})
+def only_replica_restarts(cluster: LocalCluster) -> Observations:
+    """A whole shard crashes, and only its replica restarts."""
+    primary, replica = find_shard(cluster)
+    replicate_keys(primary)
+    replica.kill()
+    primary.kill()
+    replica.restart()
+    return {"keys left of 100": count_keys(cluster, timeout_s=4 * NODE_TIMEOUT_S)}
+
+
+@in_cluster(primaries=1, replicas=0, options=SLOW_LOADING)
+def request_while_loading(cluster: LocalCluster) -> Observations:
+    """A client sends a request while a restarted node is loading its snapshot."""
+    primary = cluster.primary_of(KEY)
+    write_keys(primary, value="x" * 1000)
+    primary.call("SAVE")
+    cluster.restart(primary, wait=False)
+    retry(lambda: Client(primary)("INFO", "server"))
+    return {"`PING`": Client(primary)("PING")}
+
+
+def _find_aof(node: Node) -> Path:
+    return max(node.directory.glob("appendonlydir/*.incr.aof"))
+
+
+@in_cluster(primaries=1, replicas=0, options={"appendonly": "yes"})
+def power_loss_truncates_aof(cluster: LocalCluster) -> Observations:
+    """A power failure cuts off the last write in the AOF."""
+    primary = cluster.primary_of(KEY)
+    write_keys(primary)
+    primary.kill()
+    data = _find_aof(primary).read_bytes()
+    _find_aof(primary).write_bytes(data[: data.rindex(KEYS[-1].encode())])
+    primary.restart()
+    return {"keys left of 100": count_keys(cluster)}
+
+
+@in_cluster(options={"appendonly": "yes"}, depends_on=("cluster-refuse-stale-primary",))
+def disk_corrupts_value_in_aof(cluster: LocalCluster) -> Observations:
+    """A faulty disk changes a value in a primary's AOF, and the primary restarts."""
+    primary, _ = find_shard(cluster)
+    replicate_keys(primary, [KEY], "intact")
+    primary.stop()
+    _find_aof(primary).write_bytes(_find_aof(primary).read_bytes().replace(b"intact", b"broken"))
+    primary.restart()
+    cluster.wait_for_ok()
+    return {"value": retry(lambda: Client(cluster.primary_of(KEY))("GET", KEY))}
+
+
+@in_cluster(
+    node_timeout_ms=NODE_TIMEOUT_MS,
+    difference="Clustrio's replicas never sync from a node that has another ID than their primary. "
+    "To test for this loss, use `restart()` on a primary without persistence.",
+)
+def primary_returns_with_empty_disk(cluster: LocalCluster) -> Observations:
+    """A primary loses its disk, and a new, empty node starts at its address."""
+    primary, replica = find_shard(cluster)
+    replicate_keys(primary)
+    primary.wipe()
+    time.sleep(3 * NODE_TIMEOUT_S)
+    return {"keys left of 100 on the replica": Client(replica)("DBSIZE")}
