@@ -61,8 +61,10 @@ class Client:
     def send(self, *commands: Sequence[str | float]) -> Failure | None:
         """Send commands without waiting for their replies."""
         self._socket.settimeout(self._timeout_s)
+        # hiredis declares a tuple of exactly one argument.
+        requests: list[Any] = [tuple(each) for each in commands]
         try:
-            self._socket.sendall(b"".join(hiredis.pack_command(tuple(each)) for each in commands))
+            self._socket.sendall(b"".join(map(hiredis.pack_command, requests)))
         except OSError as error:
             return _describe(error)
         return None
