@@ -18,6 +18,7 @@ from ...node.commands.config_commands import rewritten_config
 from ...node.config import Config
 from ...node.config.rewrite import RewriteError
 from ...node.config.syntax import encode_lossless
+from ...node.dispatch.acl.catalog import catalog
 from ...node.dispatch.registry import declared_commands, replace_command_table
 from ...node.features.pubsub import PubSub
 from ...node.persistence.files import NoFiles
@@ -58,6 +59,7 @@ def install_sentinel_commands() -> None:
     del client_subcommands["NO-TOUCH"]  # Sentinels have no keys.
     shared["CLIENT"] = evolve(shared["CLIENT"], subcommands=client_subcommands)
     replace_command_table(shared | COMMANDS)
+    catalog.cache_clear()  # A forked process has inherited the catalog of a data node.
 
 
 class _NoDataPersistence(NoFiles):
