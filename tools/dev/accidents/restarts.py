@@ -116,7 +116,12 @@ def only_replica_restarts(cluster: LocalCluster) -> Observations:
     return {"keys left of 100": count_keys(cluster, timeout_s=4 * NODE_TIMEOUT_S)}
 
 
-@in_cluster(primaries=1, replicas=0, options=SLOW_LOADING)
+@in_cluster(
+    replicas=0,
+    options=SLOW_LOADING | {"key-load-delay": "150000"},
+    difference="With `cluster-refuse-stale-primary no`, a restarted primary only reports "
+    "`CLUSTERDOWN` for its first 2 s. Redis does so until it has loaded its data.",
+)
 def request_while_loading(cluster: LocalCluster) -> Observations:
     """A client sends a request while a restarted node is loading its snapshot."""
     primary = cluster.primary_of(KEY)
@@ -124,7 +129,8 @@ def request_while_loading(cluster: LocalCluster) -> Observations:
     primary.call("SAVE")
     cluster.restart(primary, wait=False)
     retry(lambda: Client(primary)("INFO", "server"))
-    return {"`PING`": Client(primary)("PING")}
+    time.sleep(4)
+    return {"`PING`": Client(primary)("PING"), "read": Client(primary)("GET", KEY)}
 
 
 def _find_aof(node: Node) -> Path:
