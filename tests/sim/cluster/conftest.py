@@ -14,7 +14,7 @@ from clustrio.gossip.membership.members import forget_node
 from clustrio.tools.dev.sim.cluster.cli import BUGS
 from clustrio.tools.dev.sim.cluster.cluster import Cluster
 from clustrio.tools.dev.sim.cluster.configuration import CLASSIC_CLUSTER_DIRECTIVES
-from clustrio.tools.dev.sim.cluster.isolation import run_in_simulated_child
+from clustrio.tools.dev.sim.cluster.isolation import ChildFailedError, run_in_simulated_child
 from clustrio.tools.dev.sim.common.bug_injection import inject_bugs
 
 pytest.register_assert_rewrite(f"{__package__}.steps")
@@ -76,19 +76,25 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     names = inspect.signature(pyfuncitem.obj).parameters
     bug = pyfuncitem.config.option.plant
 
-    def run() -> list[str]:
-        failures = []
+    def run() -> tuple[list[str], list[str]]:
+        errors, failures = [], []
         try:
             with inject_bugs(*[BUGS[bug]] if bug else []):
                 pyfuncitem.obj(**{name: pyfuncitem.funcargs[name] for name in names})
-        except Exception, pytest.fail.Exception:
+        except pytest.fail.Exception:
             failures.append(traceback.format_exc())
+        except Exception:
+            errors.append(traceback.format_exc())
         for cluster in simulate.clusters:
             print("\n".join(cluster.log))
             for name, crash in cluster.uncaught_exceptions:
-                failures.append(f"{name} crashed:\n{''.join(traceback.format_exception(crash))}")
-        return failures
+                errors.append(f"{name} crashed:\n{''.join(traceback.format_exception(crash))}")
+        return errors, failures
 
-    if failures := run_in_simulated_child(run):
+    errors, failures = run_in_simulated_child(run)
+    if errors:
+        # An expected failure only covers `pytest.fail`, not a scenario that broke before it.
+        raise ChildFailedError("\n".join(errors + failures))
+    if failures:
         pytest.fail("\n".join(failures), pytrace=False)
     return True
