@@ -104,7 +104,6 @@ def test_replica_may_miss_a_key_that_a_replaced_primary_has_lost_in_a_restart(
     if has_primary_restarted:
         primary.kill()
         checks.on_exit(primary)
-        primary.start()
-    cluster.run(0.01)
+        primary.start()  # The new process hasn't run yet, so it has no ID.
     checks.on_replica_read(replica, "{b}key", b"", cluster.now)
     assert bool(cluster.log_lines_containing("as missing")) != has_primary_restarted

@@ -2,7 +2,8 @@
 
 The true owner is the claimant with the greatest config epoch, whether or not the other nodes have
 heard of it. Each change of owner, and each restart of the owner, decides which writes may be lost.
-A former owner may accept writes for at most one lease after its successor's election.
+A former owner may accept writes for at most one lease after its successor's election, unless a
+voter that was promoted since then renews the lease.
 
 While a slot is open, the primaries of two shards are each responsible for a share of its writes.
 They are followed in the same way, as the owners of their shards' anchor slots.
@@ -211,11 +212,12 @@ class SlotOwnerChecks:
         """Return whether a replica's primary may have lost writes that are still required."""
         owner = self._owners[TRACKED_SLOTS[tag]]
         primary = replica.primary
-        if primary is not None and (rival := owner.rivals.get(primary.node_id)) is not None:
+        primary_id = replica.gossip_state.myself.replica_of or ""
+        if primary is not None and (rival := owner.rivals.get(primary_id)) is not None:
             # A replaced primary that has restarted may serve until it hears of its successor.
             return rival.moved_at is None and primary.process is not rival.process
         is_lossy = owner.exit_loss_cause is not None and owner.node.process is not owner.process
-        return is_lossy and replica.gossip_state.myself.replica_of == owner.node_id
+        return is_lossy and primary_id == owner.node_id
 
     def _check_shares(self, node: Node, slot: int) -> None:
         for tag, share in self._shares_of(slot).items():
@@ -266,9 +268,12 @@ class SlotOwnerChecks:
             return cause
         if is_write and node.process is rival.process and self._cluster.now < rival.paused_until:
             return None
-        self.promotion_checks.check_reply_after_fast_failover(node, tag, sent_s, is_write=is_write)
-        if is_write and rival.outvoted_at is not None and node.process is rival.process:
-            return LossCause.LEASE  # `on_write` verifies that.
+        has_new_voter = rival.is_endorsed_by_new_voter(node)
+        if not has_new_voter:
+            promotions = self.promotion_checks
+            promotions.check_reply_after_fast_failover(node, tag, sent_s, is_write=is_write)
+            if is_write and rival.outvoted_at is not None and node.process is rival.process:
+                return LossCause.LEASE  # `on_write` verifies that.
         # A takeover involves no voter, and a restarted node has forgotten the votes against it.
         window_s = (1 if is_write else 2) * self._settings.node_timeout_s + 1
         if (
@@ -280,7 +285,7 @@ class SlotOwnerChecks:
             delay_s = sent_s - rival.rejected_by_majority_at
             text = f"{node} served a {kind} in {tag} {delay_s:.2f} s after"
             self._reporter.fail_job("split brain", f"{text} a majority had heard of its successor")
-        return LossCause.UNNOTICED_SUCCESSOR
+        return LossCause.REPLACED_VOTER if has_new_voter else LossCause.UNNOTICED_SUCCESSOR
 
     def _slot_that_entitles(self, node: Node, tag: str) -> int:
         """Return the slot that a node must own in order to serve a tag."""
@@ -403,9 +408,9 @@ class SlotOwnerChecks:
             if promotion.is_planned:
                 rival.paused_until = promotion.started_at_s + _CLIENT_PAUSE_S
             if not promotion.is_takeover:
-                rival.on_outvoted(old.node, self._settings.lease_s)
+                rival.on_outvoted(old.node, node, self._settings.lease_s)
         elif self._has_canceled_election(node, old):
-            rival.on_outvoted(old.node, self._settings.lease_s)
+            rival.on_outvoted(old.node, node, self._settings.lease_s)
         for tag, missing in self._writes_missing_on_new_owner(node, slot).items():
             node.log_action(f"takes over {tag} from {old.node}")
             if is_in_shard:

@@ -19,13 +19,15 @@ class RivalClaimant:
     writes_at_lease_end: set[bytes] | None = None
     #: When a majority elected its successor, or canceled its own election.
     outvoted_at: float | None = None
+    #: The IDs of the voters at that time.
+    voter_ids: frozenset[str] = frozenset()
     #: Until this time, it must not serve the slot at all, because it has agreed to the change.
     paused_until: float = 0
     rejected_by_majority_at: float | None = None
     #: When its shard lost the slot to another one. It must then stop serving immediately.
     moved_at: float | None = None
 
-    def on_outvoted(self, node: Node, lease_s: float) -> None:
+    def on_outvoted(self, node: Node, successor: Node, lease_s: float) -> None:
         """Record that a majority has just replaced the node, which may still hold a lease."""
 
         def record_writes() -> None:
@@ -35,12 +37,25 @@ class RivalClaimant:
 
         if self.process.is_alive:
             self.outvoted_at = node.world.now
+            self.voter_ids = frozenset(successor.gossip_state.voters)
             node.world.call_at(node.world.now + lease_s, record_writes)
 
     def may_hold_lease(self, node: Node) -> bool:
         """Return whether a reply from before the election could still renew the node's lease."""
         is_outvoted = self.outvoted_at is not None and node.process is self.process
         return is_outvoted and self.writes_at_lease_end is None
+
+    def is_endorsed_by_new_voter(self, node: Node) -> bool:
+        """Return whether the node's lease was renewed by a voter that missed the election.
+
+        A promoted replica doesn't know how its former primary has voted.
+        """
+        state = node.gossip_state
+        starts_at = state.lease.starts_at
+        if self.outvoted_at is None or node.process is not self.process or starts_at is None:
+            return False
+        new_voter_ids = state.voters.keys() - self.voter_ids - {node.node_id}
+        return any(state.voters[each].endorsed_us_at >= starts_at for each in new_voter_ids)
 
     def check_lease(self, node: Node, token: bytes, reporter: ViolationReporter) -> None:
         """Check that a write wasn't accepted more than one lease after the successor's election.
@@ -49,7 +64,8 @@ class RivalClaimant:
         """
         if self.outvoted_at is None or node.process is not self.process:
             return
-        if self.writes_at_lease_end is not None and token not in self.writes_at_lease_end:
+        is_late = self.writes_at_lease_end is not None and token not in self.writes_at_lease_end
+        if is_late and not self.is_endorsed_by_new_voter(node):
             late_s = node.world.now - self.outvoted_at
             text = f"{node} acknowledged {token.decode()} {late_s:.2f} s after it was replaced"
             reporter.fail_job("lease", text)
