@@ -1,14 +1,34 @@
-"""The checks don't blame a replica for keys that its primary has lost or moved."""
+"""The checks blame a replica for lagging, but not for keys that its primary has lost or moved."""
+
+from contextlib import nullcontext
 
 import pytest
 
+from clustrio.node.replication.primary import ConnectedReplica
 from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
 from clustrio.tools.dev.sim.cluster.checks.promotions import Promotion, PromotionChecks
 from clustrio.tools.dev.sim.cluster.checks.report import ViolationReporter
 from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
+from clustrio.tools.dev.sim.common.verdict import Violation
 
 from .conftest import SimulatedClusterFactory
-from .steps import migrate, shard_of, start_checks
+from .steps import migrate, shard_of, start_checks, start_pair
+
+
+@pytest.mark.parametrize("cause", [None, "fault", "bug"])
+def test_replica_may_only_be_a_second_behind_because_of_a_fault(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch, cause: str | None
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic")
+    start_checks(cluster)
+    cluster.run(1.5)
+    if cause == "fault":
+        cluster.hold_packets(primary, replica, 2, is_bus=False)
+    elif cause == "bug":
+        monkeypatch.setattr(ConnectedReplica, "send_stream_chunk", lambda *_: None)
+    cluster.write_keys(1)
+    with pytest.raises(Violation, match="behind") if cause == "bug" else nullcontext():
+        cluster.run(3)
 
 
 @pytest.mark.parametrize("has_primary_lost_its_data", [True, False])
