@@ -325,7 +325,8 @@ class FaultInjector:
             self.have_all_ended and self._cluster.is_settled
         ):
             node.kill()
-            addresses = (f"10.0.0.{number}" for number in range(1, 10))
+            address_count = max(9, len(self._cluster.nodes) + 2)
+            addresses = (f"10.0.0.{number + 1}" for number in range(address_count))
             free = [ip for ip in addresses if ip not in self._cluster.hosts]
             node.change_address(self.rng.choice(free))
 
