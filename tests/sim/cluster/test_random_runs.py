@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from clustrio.tools.dev.sim.cluster.cli import run_job, uncovered_event_kinds
-from clustrio.tools.dev.sim.cluster.run import RunOutcome
+from clustrio.tools.dev.sim.cluster.run import Run, RunOutcome
 from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
 from clustrio.tools.dev.sim.cluster.triggers import COVERAGE_REQUIRED_EVENT_NAMES
 from clustrio.tools.dev.sim.common.parallel import SimulationJob
@@ -86,6 +86,12 @@ def test_forks_leave_their_run_unchanged_and_can_be_replayed_alone() -> None:
     name, last = forked.forks.popitem()
     assert last.fault_counts.total() > 0
     assert run(fork=name).fingerprint == last.fingerprint
+
+
+def test_run_reads_back_its_untracked_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Run, "write_keys", lambda *_: ["key:0"])  # The key is never stored.
+    options = ("faults", ()), ("kind", "classic"), ("bug", None), ("episodes", 1)
+    assert "key:0 is missing" in run_job(SimulationJob(1, None, options)).summary_line
 
 
 def test_missing_events_lists_events_that_no_simulation_run_triggered() -> None:

@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 from attrs import Factory, define
 
 from clustrio.node.platforms.forking import call_in_child  # The real one, even after the switch.
-from clustrio.node.protocol_events import SyncStep
+from clustrio.node.protocol_events import PersistenceStep, ProtocolEvent, SyncStep
 from clustrio.node.runtime.clients.containment import FailedAssertionError
 
 from ..common.verdict import NotConverged, SimulationOutcome, Verdict, Violation
@@ -94,6 +94,11 @@ class Run(Cluster):
         self._keeps_log = keeps_log
         limits.set_ban(settings.ban_s)
         self._checks = InvariantChecks(self, settings)
+        #: The keys outside the tracked slots that must survive the run.
+        self._untracked_keys: set[str] = set()
+        #: Those that each node had when it exited, unless its primary had them too.
+        self._untracked_keys_at_exit: dict[Node, set[str]] = {}
+        self.event_observers.append(self._permit_loss_in_restart)
         self.outcome = RunOutcome(seed)
         if not settings.uses_defaults:
             limits.vary_limits(self)
@@ -108,8 +113,20 @@ class Run(Cluster):
     def on_exit(self, process: Process) -> None:
         if isinstance(process.host, Node) and process.host.is_loaded:
             self._checks.on_exit(process.host)
+            self._record_untracked_keys(process.host)
         elif isinstance(process.host, Node) and not process.host.is_powered_on:
             self._checks.on_power_failure_before_loading(process.host)
+
+    def _record_untracked_keys(self, node: Node) -> None:
+        keys = self._untracked_keys.intersection(node.string_values())
+        if primary := self.node_with_id(node.gossip_state.myself.replica_of):
+            keys.difference_update(primary.string_values())
+        self._untracked_keys_at_exit[node] = keys
+
+    def _permit_loss_in_restart(self, node: Node, event: ProtocolEvent) -> None:
+        if event is PersistenceStep.DATA_LOADED and self._settings.kind is not ClusterKind.DURABLE:
+            earlier = self._untracked_keys_at_exit.pop(node, set())
+            self._untracked_keys -= earlier.difference(node.string_values())
 
     def simulate(self) -> RunOutcome:
         """Run all phases, and return the outcome; in the replay of a fork, that of the fork."""
@@ -150,7 +167,8 @@ class Run(Cluster):
         if not self.run_until_healthy(30 + 4 * settings.node_timeout_s):
             raise NotConverged("forming", self.unsettled_reason())
         # Some rules depend on whether a node has any keys, so leave some shards empty.
-        self.write_keys(self.rng.choice([0, _UNTRACKED_KEY_COUNT, _UNTRACKED_KEY_COUNT]))
+        key_count = self.rng.choice([0, _UNTRACKED_KEY_COUNT, _UNTRACKED_KEY_COUNT])
+        self._untracked_keys = set(self.write_keys(key_count))
         self._checks.start()
         load = ClientLoad(self, settings, self._checks)
         self._load = load
@@ -265,7 +283,17 @@ class Run(Cluster):
             _require_no_violations(
                 "linearizability", linearizability_violations(load.append_records, values)
             )
+        _require_no_violations("lost write", self._lost_untracked_keys())
         _require_no_violations("convergence", self._lasting_differences_of_replicas())
+
+    def _lost_untracked_keys(self) -> Iterator[str]:
+        """Read back the first keys. An ordinary shard may have set some aside in a rollback."""
+        is_durable = self._settings.kind is ClusterKind.DURABLE
+        disks = () if is_durable else self._checks.ledger.disk_by_node_id.values()
+        set_aside = b"".join(stored_writes.set_aside_snapshots(disks))
+        for key in self.missing_keys(sorted(self._untracked_keys)):
+            if key.encode() not in set_aside:
+                yield f"{key} is missing, although it was written before the first fault"
 
     def _lasting_differences_of_replicas(self) -> list[str]:
         """Give the replicas time to catch up, and describe those that haven't."""

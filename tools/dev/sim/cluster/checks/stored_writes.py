@@ -139,11 +139,15 @@ def _tokens_in_payload(payload: bytes) -> set[bytes]:
     return set(find_tokens(_flatten_value(decode_value_untrusted(payload))))
 
 
+def set_aside_snapshots(disks: Iterable[Disk]) -> list[bytes]:
+    """Return the contents of the snapshots that have been set aside on some disks."""
+    files = (item for disk in disks for item in disk.files.items())
+    return [bytes(data) for path, data in files if re.search(r"/set-aside/[^/]*\.rdb$", path)]
+
+
 def tokens_in_set_aside_files(disks: Iterable[Disk]) -> set[bytes]:
     """Return the tokens that have been set aside on some disks."""
-    files = (item for disk in disks for item in disk.files.items())
-    snapshots = (data for path, data in files if re.search(r"/set-aside/[^/]*\.rdb$", path))
-    return set().union(*(_tokens_in_snapshot(bytes(data)) for data in snapshots))
+    return set().union(*map(_tokens_in_snapshot, set_aside_snapshots(disks)))
 
 
 def synced_nodes_conf_variable(disk: Disk, name: str) -> str:
