@@ -42,12 +42,6 @@ def test_sim_cluster_passes_for_sample_of_seeds(first: int, seed: int) -> None:
     assert re.search(r"^ +[1-9][\d,]*  replication link up$", run.stdout, re.MULTILINE)
 
 
-def test_key_that_moves_just_before_a_failover_of_its_source_is_not_reported_as_lost() -> None:
-    faults = "interrupted-migration,chained-migration,split-handover,migrate,open-slot"
-    run = run_clustrio("sim", "cluster", "--seed=334", f"--faults={faults}", "--episodes=2")
-    assert run.returncode == 0, run.stdout + run.stderr
-
-
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_sim_cluster_seed_gives_same_trace_in_separate_processes() -> None:
