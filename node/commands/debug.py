@@ -81,7 +81,7 @@ def _register_subcommand(
     def enter(function: SubcommandFunction) -> SubcommandFunction:
         assert function.__doc__, usage
         name = usage.split()[0].encode()
-        _SUBCOMMANDS[name] = Subcommand(min_args, max_args, usage, function.__doc__, function)
+        _SUBCOMMANDS[name] = Subcommand(min_args, max_args, usage, function.__doc__ or "", function)
         return function
 
     return enter

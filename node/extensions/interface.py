@@ -3,6 +3,7 @@
 `clustrio.extension` exports these names with the rest of the API. See the extensions guide.
 """
 
+import sys
 from collections.abc import Callable
 from inspect import Parameter, iscoroutinefunction, isgeneratorfunction, signature
 from typing import Annotated, Any, Final, TypeVar, cast, get_args, get_origin
@@ -11,7 +12,7 @@ from ...slots.randomness import RandomGenerator
 from ..core import ArgumentReader
 from ..data.module_types import Value
 from ..dispatch.argument_syntax import Argument, ArgumentSyntaxError, ArgumentType, parse_arguments
-from ..dispatch.registry import CommandFunction, arity_from_syntax
+from ..dispatch.registry import CommandFunction, arity_from_syntax, summarize_docstring
 from ..dispatch.session import Session
 from ..errors import OUT_OF_MEMORY
 from ..formats.rdb.lengths import MAX_STRING_BYTES
@@ -130,7 +131,9 @@ def command[F: Callable[..., Any]](
 
     def declare_function(function: F) -> F:
         name, _, rest = syntax.partition(" ")
-        if name != name.upper() or not function.__doc__:
+        # `python -OO` removes all docstrings.
+        lacks_docstring = not function.__doc__ and sys.flags.optimize < 2
+        if name != name.upper() or lacks_docstring:
             problem = "has no docstring" if name == name.upper() else "is not in upper case"
             raise ExtensionError(f"the command {name} {problem}")
         try:
@@ -141,7 +144,7 @@ def command[F: Callable[..., Any]](
             )
         except (ArgumentSyntaxError, TypeError, ValueError) as failure:
             raise ExtensionError(f"{name}: {failure}") from None
-        summary = function.__doc__.strip().splitlines()[0].rstrip(".")
+        summary = summarize_docstring(function.__doc__)
         words = arity_from_syntax(syntax) if arity is None else arity
         declaration = CommandDeclaration(syntax, flags, words, key_positions, complexity, summary)
         declare_command(declaration, run)
