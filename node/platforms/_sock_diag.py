@@ -5,6 +5,8 @@ import struct
 import sys
 from typing import Final
 
+from .connecting import ORIGINAL_SOCKET_CLASS
+
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20
 _NLM_F_REQUEST: Final = 1
@@ -63,7 +65,7 @@ def _query_socket(
     header = _NETLINK_HEADER.pack(
         _NETLINK_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, 0, 0
     )
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as netlink:
+    with ORIGINAL_SOCKET_CLASS(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as netlink:
         netlink.send(header + request)
         # The kernel has already queued its reply when send() returns.
         reply = netlink.recv(4096, socket.MSG_DONTWAIT)

@@ -1,7 +1,8 @@
 """Clocks, and sleeping.
 
 The Unix time follows freezegun and time-machine, so that tests can make keys expire. The monotonic
-clocks keep running, because the timers of an embedded server would stop otherwise.
+clocks keep running, because the timers of an embedded server would stop otherwise. No clock follows
+other mocks, which a test sets up for its own code and not for a server.
 """
 
 import sys
@@ -40,19 +41,34 @@ if sys.platform == "win32":
 else:
     # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC includes the time spent suspended.
     monotonic_with_suspend_ns = partial(
-        time.clock_gettime_ns, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+        _unpatched_time_module.clock_gettime_ns,
+        getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC),
     )
 
-unix_time = time.time
-unix_time_ns = time.time_ns
-sleep = time.sleep
+#: Unlike `unix_time_ns`, this ignores freezegun.
+unix_time: Callable[[], float] = _unpatched_time_module.time
+sleep: Callable[[float], None] = _unpatched_time_module.sleep
+_process_cpu_time: Final[Callable[[], float]] = _unpatched_time_module.process_time
 #: The CPU time of the calling thread, in seconds. Python in a browser has no such clock.
-thread_cpu_time: Callable[[], float] = getattr(time, "thread_time", time.process_time)
+thread_cpu_time: Callable[[], float] = getattr(
+    _unpatched_time_module, "thread_time", _process_cpu_time
+)
+
+
+def unix_time_ns() -> int:
+    """Return the Unix time in nanoseconds."""
+    # time-machine patches the C function, which both instances of the module share.
+    read = time.time_ns
+    if getattr(read, "__module__", None) != "freezegun.api":
+        read = _unpatched_time_module.time_ns
+    return read()
 
 
 def format_local_time(pattern: str, unix_time_s: float) -> str:
     """Format a Unix time in the local time zone, with a pattern for `time.strftime`."""
-    return time.strftime(pattern, time.localtime(unix_time_s))
+    local_time = _unpatched_time_module.localtime(unix_time_s)
+    text: str = _unpatched_time_module.strftime(pattern, local_time)
+    return text
 
 
 def cpu_clock_of_this_thread() -> Callable[[], float]:
@@ -61,12 +77,13 @@ def cpu_clock_of_this_thread() -> Callable[[], float]:
     On macOS and Windows, the function returns the CPU time of the whole process instead.
     """
     if sys.platform == "win32" or sys.platform == "darwin":
-        return time.process_time
+        return _process_cpu_time
     clock = time.pthread_getcpuclockid(threading.get_ident())
+    read_clock: Callable[[int], float] = _unpatched_time_module.clock_gettime
 
     def read() -> float:
         try:
-            return time.clock_gettime(clock)
+            return read_clock(clock)
         except OSError:
             return 0.0  # The thread has exited.
 

@@ -5,11 +5,16 @@ from __future__ import annotations
 import socket
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 if TYPE_CHECKING:
     import trio
 
+#: The real `socket.socket`. A test may replace that name, even before this module is imported.
+ORIGINAL_SOCKET_CLASS: Final = cast(
+    "type[socket.socket]",
+    next(each for each in socket.SocketType.__subclasses__() if each.__module__ == "socket"),
+)
 _KEEPALIVE_PROBES: Final = 3
 
 if sys.platform == "darwin":

@@ -18,6 +18,7 @@ import shutil
 import stat
 import sys
 from contextlib import suppress
+from io import BufferedReader, FileIO
 from typing import BinaryIO, Final
 
 StrPath = str | os.PathLike[str]
@@ -63,7 +64,7 @@ if sys.platform == "win32":
     copy_permissions = _windows_files.copy_permissions
 
     def open_for_reading(path: StrPath) -> BinaryIO:
-        return open(path, "rb", opener=open_descriptor)
+        return BufferedReader(FileIO(path, opener=open_descriptor))
 
     def is_valid_file_name(name: str) -> bool:
         return is_valid_windows_file_name(name)
@@ -108,7 +109,8 @@ else:
 
     def open_for_reading(path: StrPath) -> BinaryIO:
         """Open a binary file without preventing others from renaming or deleting it."""
-        return open(path, "rb")
+        # A test may have mocked `open` in the process of an embedded server.
+        return BufferedReader(FileIO(path))
 
     def sync_directory(path: StrPath) -> None:
         """Wait until a directory's entries are on disk. An empty path is the working directory."""

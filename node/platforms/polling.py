@@ -153,6 +153,7 @@ class PortablePoller:
         self._wakeup_reader, self._wakeup_writer = sockets.open_wakeup_channel()
         self._poll.register(self._wakeup_reader, READABLE)
         self._is_open = True
+        self._poll_thread = threads.Pool("poller", may_hang=True)
         #: Locked for as long as the thread may be using `_poll`.
         self._poll_thread_lock = threading.Lock()
         self._wakeup_event = trio.Event()
@@ -201,34 +202,27 @@ class PortablePoller:
         self._wakeup_event = wakeup_event
         # An empty poller, such as that of an unused TLS port, doesn't need a thread.
         if self._masks:
-            try:
-                self._start_thread(wakeup_event)
-            except threads.NoThreadError:
+            if not self._poll_thread.grow_to(1):
                 await trio.sleep(_THREADLESS_POLL_INTERVAL_S)
                 return
+            self._poll_in_thread(wakeup_event)
         try:
             await wakeup_event.wait()
         finally:
             self._interrupt_poll_thread()
 
-    def _start_thread(self, wakeup_event: trio.Event) -> None:
+    def _poll_in_thread(self, wakeup_event: trio.Event) -> None:
         token = trio.lowlevel.current_trio_token()
 
-        def report(_: object) -> None:
+        def report(events: object, failure: BaseException | None) -> bool:
             # The outcome is ignored, because the next `poll` gets the same events or error.
             self._poll_thread_lock.release()
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(wakeup_event.set)
+            return True
 
         self._poll_thread_lock.acquire()
-        try:
-            with threads.translate_start_failure():
-                trio.lowlevel.start_thread_soon(
-                    lambda: self._poll.poll(_WAIT_MAX_MS), report, "poller"
-                )
-        except threads.NoThreadError:
-            self._poll_thread_lock.release()
-            raise
+        self._poll_thread.submit(lambda: self._poll.poll(_WAIT_MAX_MS), report)
 
     def _interrupt_poll_thread(self) -> None:
         """Make the thread return from the system call, which also ends `wait`."""
@@ -241,6 +235,7 @@ class PortablePoller:
         """Release the poller's own descriptors."""
         if self._is_open:
             self._interrupt_poll_thread()
+            self._poll_thread.close(waits=False)
             self._is_open = False
             sockets.close(self._wakeup_reader)
             sockets.close(self._wakeup_writer)

@@ -10,15 +10,20 @@ processes. What happens then depends on the job:
 
 import errno
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext, suppress
+from contextvars import Context
 from functools import partial
 from math import inf
 from queue import SimpleQueue
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-import trio
+from . import hosting
+from .clocks import monotonic
+
+# Imported lazily, because it is slow and the tools also start threads without it.
+if TYPE_CHECKING:
+    import trio
 
 Event = threading.Event
 Lock = threading.Lock
@@ -53,9 +58,30 @@ def is_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()
 
 
-def start(function: Callable[[], object], name: str, *, is_daemon: bool = True) -> threading.Thread:
-    """Call a function in a new thread. May raise NoThreadError."""
-    thread = threading.Thread(target=function, name=name, daemon=is_daemon)
+def start(
+    function: Callable[[], object],
+    name: str,
+    *,
+    is_daemon: bool = True,
+    calls_application: bool = False,
+) -> threading.Thread:
+    """Call a function in a new thread. May raise NoThreadError.
+
+    The thread may be in an application's process. It doesn't depend on that application's locale or
+    its handler for SIGPIPE, and keeps running while a debugger has stopped the other threads.
+
+    calls_application: keep the application's locale, because the thread runs its callbacks.
+    """
+
+    def run() -> None:
+        hosting.set_sigpipe_blocked(is_blocked=True)
+        with nullcontext() if calls_application else hosting.standard_locale():
+            function()
+
+    thread = threading.Thread(target=run, name=name, daemon=is_daemon, context=Context())
+    # The debuggers of VS Code and PyCharm don't suspend a thread with this attribute. Also setting
+    # `is_pydev_daemon_thread` would disable the thread's own breakpoints, as in an extension.
+    vars(thread)["pydev_do_not_trace"] = True
     with translate_start_failure():
         thread.start()
     return thread
@@ -64,29 +90,44 @@ def start(function: Callable[[], object], name: str, *, is_daemon: bool = True) 
 async def run_in_thread[T](
     function: Callable[..., T], *arguments: Any, may_hang: bool = False
 ) -> T:
-    """Call a function in a thread, and return its result.
+    """Call a function in a new thread, and return its result.
 
     With `may_hang`, a cancellation abandons the thread, and NoThreadError may be raised.
     """
-    has_started = False
+    import trio
 
-    def job() -> T:
-        nonlocal has_started
-        has_started = True
-        return function(*arguments)
+    # trio's own worker threads are shared with the application, so they must keep its settings.
+    token = trio.lowlevel.current_trio_token()
+    is_done = trio.Event()
+    results: list[T] = []
+    failures: list[BaseException] = []
 
+    def run() -> None:
+        try:
+            results.append(function(*arguments))
+        except BaseException as failure:
+            failures.append(failure)
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(is_done.set)
+
+    await trio.lowlevel.checkpoint_if_cancelled()
     try:
-        return await trio.to_thread.run_sync(job, abandon_on_cancel=may_hang)
-    except RuntimeError:
-        if has_started:
+        start(run, "job")
+    except NoThreadError:
+        if may_hang:
             raise
-    if may_hang:
-        raise NoThreadError
-    return job()
+        run()
+    with trio.CancelScope(shield=not may_hang):
+        await is_done.wait()
+    if failures:
+        raise failures.pop()
+    return results.pop()
 
 
 async def open_process(command: Sequence[str], **options: Any) -> trio.Process:
     """Start a child process, for which trio needs a thread. Raise OSError on failure."""
+    import trio
+
     with translate_start_failure():
         return await trio.lowlevel.open_process(command, **options)
 
@@ -127,6 +168,28 @@ def call_with_heartbeat(
         raise failures.pop()
 
 
+def map_concurrently[T, R](function: Callable[[T], R], items: Sequence[T], limit: int) -> list[R]:
+    """Call a function for each item in up to `limit` threads, and return the results in order."""
+    from concurrent.futures import Future
+
+    def report(future: Future[R], result: R, failure: BaseException | None) -> bool:
+        if failure is None:
+            future.set_result(result)
+        else:
+            future.set_exception(failure)
+        return True
+
+    futures = [Future[R]() for _ in items]
+    pool = Pool("map")
+    try:
+        pool.grow_to(min(len(items), limit))
+        for item, future in zip(items, futures, strict=True):
+            pool.submit(partial(function, item), partial(report, future))
+    finally:
+        pool.close(waits=True)
+    return [future.result() for future in futures]
+
+
 class Pool:
     """Threads that take jobs from one queue. `may_hang` applies to all of its jobs."""
 
@@ -137,17 +200,18 @@ class Pool:
         self._threads: list[threading.Thread] = []
         self._jobs: SimpleQueue[tuple[Callable[[], Any], ResultCallback] | None] = SimpleQueue()
 
-    def grow_to(self, count: int) -> None:
-        """Start threads until there are at least `count`, or the system allows no more."""
+    def grow_to(self, count: int) -> int:
+        """Start threads until there are `count` or the system allows no more. Return the total."""
         while (
             len(self._threads) < count
-            and time.monotonic() >= self._start_failed_at_s + _START_RETRY_DELAY_S
+            and monotonic() >= self._start_failed_at_s + _START_RETRY_DELAY_S
         ):
             try:
                 self._threads.append(start(self._worker_loop, self._name))
             except NoThreadError:
-                self._start_failed_at_s = time.monotonic()
-                return
+                self._start_failed_at_s = monotonic()
+                break
+        return len(self._threads)
 
     def submit(self, job: Callable[[], Any], report: ResultCallback) -> None:
         """Queue a job, unless there is no thread. The thread that runs it also calls `report`."""

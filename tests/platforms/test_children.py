@@ -162,6 +162,7 @@ def test_launched_module_imports_from_original_directory_after_chdir(tmp_path: P
     (tmp_path / "program.py").write_bytes(main)
     with pytest.MonkeyPatch.context() as patch, open(os.devnull, "r+b") as null:
         patch.setattr(launching, "USES_LINUX_FEATURES", False)
-        patch.delenv("PYTHONSAFEPATH", raising=False)
-        child = shared_fork_server.start("program", [], [null.fileno()] * 3, directory=tmp_path)
+        patch.chdir(tmp_path)
+        patch.syspath_prepend("")
+        child = shared_fork_server.start("program", [], [null.fileno()] * 3)
     assert child.wait(GENEROUS_TIMEOUT_S) == 7

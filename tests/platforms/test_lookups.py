@@ -4,16 +4,19 @@ import asyncio  # noqa: TID251
 import socket
 import threading
 from collections.abc import Callable, Coroutine, Iterator
+from pathlib import Path
 from typing import Any
 
 import anyio
 import anyio.to_thread
 import pytest
+import trio
 
 from clustrio.node.platforms import lookups, sockets
 from clustrio.tools.cache.connections.transports import connect_tcp
 
 from ..support.threads import refuse_new_threads
+from ..support.trio_server import running_server
 from ..support.waiting import GENEROUS_TIMEOUT_S, wait_for
 
 #: More than the size of trio's, anyio's and asyncio's thread pools.
@@ -49,6 +52,7 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> Iterator[SilentDns]:
 
 
 async def connect_as_node(host: str, port: int) -> None:
+    sockets.use_shared_lookups()
     await (await sockets.connect(host, port)).aclose()
 
 
@@ -108,10 +112,17 @@ def test_malformed_name_is_an_unknown_name(connect: Connect, backend: str) -> No
         anyio.run(connect, "a..b", 6379, backend=backend)
 
 
+async def test_node_shares_lookups_in_its_event_loop(tmp_path: Path) -> None:
+    async with running_server(tmp_path):
+        await anyio.wait_all_tasks_blocked()
+        assert isinstance(trio.socket.set_custom_hostname_resolver(None), sockets._SharedResolver)
+
+
 async def test_number_of_pending_lookups_is_limited(
     dns: SilentDns, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(lookups, "_PENDING_LOOKUPS_MAX", 2)
+    sockets.use_shared_lookups()
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(sockets.resolve, "dead1")
         tasks.start_soon(sockets.resolve, "dead2")

@@ -153,3 +153,10 @@ async def test_refused_connection_leaves_no_reference_cycle() -> None:
         cycles = collect_young_cycles()
     closed.release()
     assert "builtins.ConnectionRefusedError" not in cycles
+
+
+async def test_accepting_on_a_closed_listener_raises_os_error() -> None:
+    listener = trio.socket.socket()
+    listener.close()
+    with pytest.raises(OSError):  # noqa: PT011
+        await sockets.accept_next(listener)

@@ -6,13 +6,13 @@ is unreachable.
 """
 
 from collections.abc import Container, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from typing import Final
 
 from attrs import define, evolve, field
 
 from ...node.cluster_client.nodes import FAIL, PFAIL, ClusterNodesLine, myself_line, parse_nodes
+from ...node.platforms import threads
 from ...slots.address import Address, is_loopback_host
 from ...slots.hashing import SLOT_COUNT
 from ...slots.plan_moves import Primary
@@ -120,11 +120,8 @@ class Cluster(AbstractContextManager["Cluster"]):
         # The node may report a different address from the one that was used to reach it.
         lines[own_id] = evolve(lines[own_id], address=seed)
         members = [line for line in lines.values() if not line.flags & _UNUSABLE_NODE_FLAGS]
-        with ThreadPoolExecutor(_MAX_CONCURRENT_QUERIES) as pool:
-            self.nodes = sorted(
-                pool.map(self._query_member, members),
-                key=_member_sort_key,
-            )
+        queried = threads.map_concurrently(self._query_member, members, _MAX_CONCURRENT_QUERIES)
+        self.nodes = sorted(queried, key=_member_sort_key)
 
     def _query_any_node(self) -> tuple[dict[str, ClusterNodesLine], Address]:
         addresses = [

@@ -11,6 +11,7 @@ from typing import Final
 import trio
 from attrs import define
 
+from ...node.platforms import threads
 from ...slots.address import Address
 from ...slots.hashing import key_slot
 from ..local.errors import LocalServerError
@@ -96,12 +97,12 @@ class LoadGenerator:
         self._thread_started_event = threading.Event()
         self._are_clients_done = threading.Event()
         self._trio_token: trio.lowlevel.TrioToken | None = None
-        self._thread = threading.Thread(target=self._run, name="clustrio-chaos-load", daemon=True)
+        self._thread: threading.Thread | None = None
 
     # --- called from the thread that injects faults -----------------------------------------------
 
     def start(self) -> None:
-        self._thread.start()
+        self._thread = threads.start(self._run, "clustrio-chaos-load")
         self._thread_started_event.wait()
 
     def stop_clients(self) -> None:
@@ -125,7 +126,8 @@ class LoadGenerator:
             except trio.RunFinishedError:
                 # The thread exited early. Its exception is raised below.
                 self._trio_token = None
-        self._thread.join(timeout=10)
+        if self._thread is not None:
+            self._thread.join(timeout=10)
         if self._failure is not None:
             raise self._failure
 

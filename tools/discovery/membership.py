@@ -4,10 +4,10 @@ A node that `del-node` has removed keeps its number and its port, and may keep r
 """
 
 from collections.abc import Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 from ...node.cluster_client.nodes import ClusterNodesLine, parse_nodes
+from ...node.platforms import threads
 from ..common.wire import CallError, LocalConnection
 
 #: A node's parsed reply to CLUSTER NODES, which is empty if the node doesn't respond.
@@ -61,7 +61,6 @@ def query_member_ports(ports: Sequence[int], password: str | None, timeout_s: fl
                 return parse_nodes(reply.decode())
         return {}
 
-    with ThreadPoolExecutor(len(ports)) as pool:
-        views = dict(zip(ports, pool.map(query, ports), strict=True))
+    views = dict(zip(ports, threads.map_concurrently(query, ports, len(ports)), strict=True))
     removed = removed_ports(views)
     return [port for port in ports if views[port] and port not in removed]

@@ -1,10 +1,16 @@
-"""Keep garbage collection out of the threads that serve clients.
+"""Keep garbage collection out of the threads that Clustrio runs in an application's process.
 
-Python collects garbage in whichever thread happens to allocate. If that is the thread of an
-embedded server, an application's finalizer that sends a command waits for its own thread.
+Python collects garbage in whichever thread happens to allocate, and runs the finalizers there. In
+one of our threads, a finalizer that sends a command would wait for its own thread. And objects of
+sqlite3, Qt and Tk must be freed by the thread that created them, which is usually the main thread.
 
-While such a thread exists, automatic collection is therefore suspended, and a dedicated thread
-collects instead. It follows the application's thresholds, and respects `gc.disable()`.
+While one of our threads runs, automatic collection is therefore suspended. A timer thread follows
+the application's thresholds and `gc.disable()`, and asks the main thread to collect. The timer only
+collects by itself if other threads allocate a lot while the main thread can't respond.
+
+To suspend collection, a large offset is added to the application's threshold. Unlike a threshold of
+0, that lets the application save and restore its value, or set it to 0. It also bounds the garbage
+in a process that was forked without Python's hooks, and so has no timer.
 """
 
 import gc
@@ -12,67 +18,105 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from types import FrameType
 from typing import Final
 
-from ...node.platforms import forking
+from ...node.platforms import forking, hosting, threads
+from ...node.platforms.hosting import SUSPENDED_GC_THRESHOLD_OFFSET
 
 THREAD_NAME: Final = "clustrio: garbage collector"
 _COLLECTION_INTERVAL_S: Final = 0.05
 #: Like Python itself, only examine old objects after the heap has grown by this factor.
 _FULL_COLLECTION_GROWTH_FACTOR: Final = 1.25
+#: Stop waiting for the main thread after this many new objects. Our own threads create fewer than
+#: that, even when they import the server, unless they store a lot of data.
+_OVERDUE_OBJECT_COUNT: Final = 200_000
 #: A finalizer may be waiting for the thread that is stopping the collector.
 _STOP_TIMEOUT_S: Final = 1.0
 
 
+def _application_threshold() -> int:
+    """Return the threshold for young objects that the application has chosen."""
+    threshold = gc.get_threshold()[0]
+    if SUSPENDED_GC_THRESHOLD_OFFSET < threshold <= 2 * SUSPENDED_GC_THRESHOLD_OFFSET:
+        return threshold - SUSPENDED_GC_THRESHOLD_OFFSET
+    return threshold
+
+
+def _suspend_automatic_gc() -> None:
+    threshold = gc.get_threshold()[0]
+    if 0 < threshold <= SUSPENDED_GC_THRESHOLD_OFFSET:
+        gc.set_threshold(threshold + SUSPENDED_GC_THRESHOLD_OFFSET)
+
+
+def _is_collection_due() -> bool:
+    return gc.isenabled() and 0 < _application_threshold() < gc.get_count()[0]
+
+
+def _is_controlling_a_server(frame: FrameType | None) -> bool:
+    """Return whether a frame belongs to a call into this package, such as `Server.reset()`."""
+    while frame is not None and frame.f_globals.get("__package__") != __package__:
+        frame = frame.f_back
+    return frame is not None
+
+
 class _BackgroundGarbageCollector:
-    """The collecting thread, which all servers of the process share."""
+    """The timer thread, which all servers and caches of the process share."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        #: Reentrant, because the main thread may be interrupted while it holds the lock.
+        self._lock = threading.RLock()
         self._user_count = 0
         self._thread_and_stop_event: tuple[threading.Thread, threading.Event] | None = None
-        #: The application's threshold for young objects. Python's own is 0 in the meantime.
-        self._saved_gc_threshold = 0
+        self._main_thread_call = hosting.MainThreadCall(self._run_in_main_thread)
+        #: The timer collects above this count of young objects. None unless it is waiting for the
+        #: main thread.
+        self._overdue_count: int | None = None
         self._young_collection_count = 0
         #: The size of the heap after the last full collection, or its minimum since then.
         self._baseline_heap_blocks = sys.maxsize
 
     def add_user(self) -> None:
         with self._lock:
+            self._user_count += 1
             if self._thread_and_stop_event is None:
                 stop = threading.Event()
-                thread = threading.Thread(None, self._run, THREAD_NAME, [stop], daemon=True)
-                thread.start()
+                thread = threads.start(lambda: self._run(stop), THREAD_NAME, calls_application=True)
                 self._thread_and_stop_event = (thread, stop)
-                self._saved_gc_threshold = 0
-            self._user_count += 1
-            self._suspend_automatic_gc()
+            _suspend_automatic_gc()
 
     def remove_user(self) -> None:
         with self._lock:
             self._user_count -= 1
-            if self._user_count or self._thread_and_stop_event is None:
-                return
-            thread, stop = self._thread_and_stop_event
-            stop.set()
-            self._resume_automatic_gc()
-        thread.join(_STOP_TIMEOUT_S)
+        # If this thread resumed automatic collection, its next allocation could start one.
+        if not self._user_count:
+            self._main_thread_call.request()
 
     def after_fork(self) -> None:
         """Resume automatic collection in a child process, which has none of our threads."""
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         self._user_count = 0
         if self._thread_and_stop_event is not None:
+            self._thread_and_stop_event = None
             self._resume_automatic_gc()
 
-    def _suspend_automatic_gc(self) -> None:
-        if threshold := gc.get_threshold()[0]:
-            self._saved_gc_threshold = threshold
-            gc.set_threshold(0)
+    def _stop_if_unused(self) -> None:
+        with self._lock:
+            if self._user_count or self._thread_and_stop_event is None:
+                return
+            thread, stop = self._thread_and_stop_event
+            self._thread_and_stop_event = None
+            stop.set()
+        try:
+            thread.join(_STOP_TIMEOUT_S)
+        finally:
+            self._resume_automatic_gc()
 
     def _resume_automatic_gc(self) -> None:
-        self._thread_and_stop_event = None
-        gc.set_threshold(gc.get_threshold()[0] or self._saved_gc_threshold)
+        with self._lock:
+            if self._thread_and_stop_event is None:
+                self._overdue_count = None
+                gc.set_threshold(_application_threshold())
 
     def _run(self, stop: threading.Event) -> None:
         while not stop.wait(_COLLECTION_INTERVAL_S):
@@ -80,9 +124,37 @@ class _BackgroundGarbageCollector:
                 if stop.is_set():
                     return
                 # The application may have set a new threshold.
-                self._suspend_automatic_gc()
-            if gc.isenabled() and 0 < self._saved_gc_threshold < gc.get_count()[0]:
-                self._collect()
+                _suspend_automatic_gc()
+            if _is_collection_due():
+                self._collect_if_overdue()
+                self._main_thread_call.request()
+            elif not gc.isenabled():
+                self._overdue_count = None
+
+    def _collect_if_overdue(self) -> None:
+        count = gc.get_count()[0]
+        overdue_count = self._overdue_count
+        if overdue_count is None:
+            # The main thread may have created all objects so far, so only later ones count.
+            self._overdue_count = count + _OVERDUE_OBJECT_COUNT
+        elif count > overdue_count:
+            # Don't wait again until the main thread has responded.
+            self._overdue_count = 0
+            self._collect()
+
+    def _run_in_main_thread(self, frame: FrameType | None) -> None:
+        """Run between two instructions, where Python could also collect by itself."""
+        if not self._user_count:
+            self._stop_if_unused()
+            return
+        # Our own calls take locks that a node also needs, such as that of a Future. A finalizer
+        # that sends a command would then never get its reply. The timer asks again.
+        if _is_controlling_a_server(frame):
+            return
+        self._overdue_count = None
+        # The application may have collected, or called `gc.disable()`, since the request.
+        if _is_collection_due():
+            self._collect()
 
     def _collect(self) -> None:
         self._young_collection_count += 1
@@ -99,14 +171,21 @@ class _BackgroundGarbageCollector:
 
 
 _COLLECTOR: Final = _BackgroundGarbageCollector()
-forking.register_at_fork(after_in_child=_COLLECTOR.after_fork)
+
+
+def discard_after_fork() -> None:
+    """Forget the parent's timer and its users. Python's hooks for forks call this."""
+    _COLLECTOR.after_fork()
+
+
+forking.register_at_fork(after_in_child=discard_after_fork)
 
 
 @contextmanager
 def collecting_in_background() -> Iterator[None]:
     """Ensure that no automatic collection runs in the calling thread during the block."""
-    _COLLECTOR.add_user()
     try:
+        _COLLECTOR.add_user()
         yield
     finally:
         _COLLECTOR.remove_user()

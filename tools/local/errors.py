@@ -1,7 +1,6 @@
 """Exceptions raised by local servers and clusters."""
 
-import sys
-
+from ...node.platforms import hosting
 from ..discovery.errors import LocalServerError as LocalServerError
 from ..discovery.errors import NodeDownError as NodeDownError
 from ..discovery.errors import WaitTimeoutError as WaitTimeoutError
@@ -34,10 +33,10 @@ def crash_error(name: str, log: str) -> NodeDownError:
 
 
 def reject_gevent() -> None:
-    """Raise NodeStartError if gevent has replaced the threads and sockets that trio requires."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is not None and monkey.is_anything_patched():
+    """Raise NodeStartError if gevent or eventlet has replaced the threads and sockets."""
+    if library := hosting.find_green_thread_library():
         raise NodeStartError(
-            "Clustrio can't run in a process that gevent has monkey-patched. Run the server in a "
-            "separate process instead, as with 'clustrio run -- pytest', and connect to REDIS_URL"
+            f"Clustrio can't run in a process that {library} has monkey-patched. Run the server "
+            "in a separate process instead, as with 'clustrio run -- pytest', and connect to "
+            "REDIS_URL"
         )

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO, Final, Self
 
-from ...node.platforms import children
+from ...node.platforms import children, clocks
 from ..discovery.directories import ClusterDirectory
 from .errors import LocalServerError
 from .ports import ReservedPort, reserve_port
@@ -171,7 +171,7 @@ class ServerProcess:
                 raise self._start_error(f"exited with code {code}")
             if time.perf_counter() - started_s > self.start_timeout_s:
                 raise self._start_error("did not answer PING")
-            time.sleep(_PING_INTERVAL_S)
+            clocks.sleep(_PING_INTERVAL_S)
         self.measured_startup_s = time.perf_counter() - started_s
 
     def _start_error(self, problem: str) -> StartError:

@@ -1,18 +1,21 @@
-"""An application's finalizers may use an embedded server."""
+"""An application's finalizers run in its main thread, and may use an embedded server."""
 
 import gc
+import operator
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 
 import pytest
 
 from clustrio import Server
-from clustrio.node.platforms import forking
+from clustrio.node.platforms import forking, hosting
+from clustrio.node.platforms.hosting import SUSPENDED_GC_THRESHOLD_OFFSET
 from clustrio.node.runtime.system.garbage import collect_young_garbage
 from clustrio.tools.local import background_gc
 from clustrio.tools.local.background_gc import collecting_in_background
 
-from ...support.waiting import wait_for
+from ...support.waiting import GENEROUS_TIMEOUT_S, wait_for
 
 GC_THRESHOLDS = (100, 2, 2)
 
@@ -28,6 +31,7 @@ def _frequent_collections(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         monkeypatch.setattr(background_gc, "_COLLECTION_INTERVAL_S", 0.001)
         before = gc.get_threshold()
         gc.set_threshold(*GC_THRESHOLDS)
+        monkeypatch.setattr(shared, "_collect", lambda: None)
         yield
         gc.set_threshold(*before)
 
@@ -95,13 +99,145 @@ def test_old_garbage_is_collected_when_the_heap_grows(monkeypatch: pytest.Monkey
         wait_for(is_collected)
 
 
+def while_main_thread_is_blocked(function: Callable[[], object]) -> None:
+    """Call a function in another thread, during which the main thread runs no Python code."""
+    may_start, has_ended = threading.Lock(), threading.Lock()
+
+    def run() -> None:
+        may_start.acquire()
+        try:
+            function()
+        finally:
+            has_ended.release()
+
+    may_start.acquire()
+    has_ended.acquire()
+    thread = threading.Thread(target=run)
+    thread.start()
+    # Unlike two statements, this leaves no moment between the calls for a pending call to run.
+    list(map(operator.methodcaller("__call__"), [may_start.release, has_ended.acquire]))
+    thread.join()
+
+
+def test_garbage_of_the_main_thread_waits_for_it_however_much_there_is(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(background_gc, "_OVERDUE_OBJECT_COUNT", 2000)
+    threads: list[threading.Thread] = []
+    kept: list[object] = []
+
+    def block() -> None:
+        rounds = threading.Semaphore(0)
+        is_due = background_gc._is_collection_due
+
+        def count_round() -> bool:
+            rounds.release()
+            return is_due()
+
+        with monkeypatch.context() as patch:
+            patch.setattr(background_gc, "_is_collection_due", count_round)
+            gc.enable()
+            for _ in range(5):
+                assert rounds.acquire(timeout=GENEROUS_TIMEOUT_S)
+
+    with collecting_in_background():
+        gc.disable()
+        ReferenceCycle(lambda: threads.append(threading.current_thread()))
+        for _ in range(10):
+            allocate(kept)
+        while_main_thread_is_blocked(block)
+        wait_for(lambda: threads)
+    assert threads == [threading.main_thread()]
+
+
+def test_garbage_of_workers_is_collected_while_the_main_thread_is_blocked(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(background_gc, "_OVERDUE_OBJECT_COUNT", 2000)
+    finalized = threading.Event()
+    threads: list[str] = []
+
+    def finalize() -> None:
+        threads.append(threading.current_thread().name)
+        finalized.set()
+
+    def create_garbage() -> bool:
+        for _ in range(200):
+            ReferenceCycle(finalize)
+        return finalized.is_set()
+
+    with collecting_in_background():
+        while_main_thread_is_blocked(lambda: wait_for(create_garbage, poll_s=0.001))
+    assert threads[0] == background_gc.THREAD_NAME
+
+
+def test_main_thread_does_not_collect_while_it_controls_a_server(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It may hold a lock that the server needs before it can reply to a finalizer."""
+    finalized = threading.Event()
+    kept: list[object] = []
+
+    def create_garbage(_: object) -> None:
+        ReferenceCycle(finalized.set)
+        allocate(kept)
+        call_count = len(calls)
+        wait_for(lambda: finalized.is_set() or len(calls) > call_count + 1)
+        assert not finalized.is_set()
+
+    calls: list[object] = []
+    call = background_gc._COLLECTOR._main_thread_call
+    function = call._function
+    monkeypatch.setattr(call, "_function", lambda frame: calls.append(function(frame)))
+    with Server() as server:
+        assert server._node_thread is not None
+        server._node_thread.run_in_thread(create_garbage)
+        wait_for(finalized.is_set)
+
+
+@pytest.mark.parametrize("turn_off", [gc.disable, lambda: gc.set_threshold(0)])
+def test_requested_collection_is_skipped_if_the_application_has_turned_it_off(
+    turn_off: Callable[[], None],
+) -> None:
+    with collecting_in_background():
+        turn_off()
+        try:
+            cycle = weakref.ref(ReferenceCycle(lambda: None))
+            kept: list[object] = []
+            allocate(kept)
+            background_gc._COLLECTOR._run_in_main_thread(None)
+            assert cycle() is not None
+        finally:
+            gc.enable()
+
+
+def test_exception_in_main_thread_call_is_raised_there_and_later_calls_still_work() -> None:
+    def interrupt(_: object) -> None:
+        raise KeyboardInterrupt
+
+    call = hosting.MainThreadCall(interrupt)
+    for _ in range(2):
+        with pytest.raises(KeyboardInterrupt):  # noqa: PT012
+            call.request()
+            wait_for(lambda: False)
+
+
 def test_gc_threshold_is_restored_when_last_server_stops() -> None:
     with collecting_in_background():
         with collecting_in_background():
             gc.set_threshold(123)
-            wait_for(lambda: gc.get_threshold()[0] == 0)
-        assert gc.get_threshold()[0] == 0
+            wait_for(lambda: gc.get_threshold()[0] > SUSPENDED_GC_THRESHOLD_OFFSET)
+        assert gc.get_threshold()[0] > SUSPENDED_GC_THRESHOLD_OFFSET
     assert gc.get_threshold() == (123, *GC_THRESHOLDS[1:])
+
+
+def test_application_can_save_and_restore_the_gc_threshold() -> None:
+    with collecting_in_background():
+        saved = gc.get_threshold()
+        gc.set_threshold(123)
+        wait_for(lambda: gc.get_threshold()[0] != 123)
+        gc.set_threshold(*saved)
+    assert gc.get_threshold() == GC_THRESHOLDS
 
 
 @pytest.mark.posix

@@ -368,10 +368,12 @@ def test_server_rejects_writes_while_its_disk_is_full(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", [Server, LocalCluster, LocalSentinel])
-def test_start_fails_with_advice_after_gevent_has_patched_the_process(
-    monkeypatch: pytest.MonkeyPatch, kind: type[Server | LocalCluster | LocalSentinel]
+@pytest.mark.parametrize("module", ["gevent.monkey", "eventlet.patcher"])
+def test_start_fails_with_advice_after_green_threads_have_patched_the_process(
+    monkeypatch: pytest.MonkeyPatch, kind: type[Server | LocalCluster | LocalSentinel], module: str
 ) -> None:
-    monkey = SimpleNamespace(is_anything_patched=lambda: True)
-    monkeypatch.setitem(sys.modules, "gevent.monkey", monkey)
-    with pytest.raises(NodeStartError, match=r"gevent.*clustrio run -- pytest"):
+    patcher = SimpleNamespace(is_anything_patched=lambda: True, already_patched={"thread": True})
+    monkeypatch.setitem(sys.modules, module, patcher)
+    library = module.partition(".")[0]
+    with pytest.raises(NodeStartError, match=rf"{library}.*clustrio run -- pytest"):
         kind().start()

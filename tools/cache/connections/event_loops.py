@@ -12,6 +12,7 @@ from typing import Any, Final, Protocol
 import anyio
 import trio
 
+from ....node.platforms import threads
 from ..errors import LOG
 
 EventLoop = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken
@@ -82,6 +83,14 @@ def call_soon_threadsafe(loop: EventLoop, function: Callable[[], object]) -> Non
             loop.call_soon_threadsafe(function)
         else:
             loop.run_sync_soon(function)
+
+
+async def run_in_thread[T](function: Callable[..., T], *args: object) -> T:
+    """Call one of the cache's own functions in a thread, and return its result."""
+    if trio.lowlevel.in_trio_task():
+        # This may be the cache's own loop, which must not wait for a thread that a debugger stops.
+        return await threads.run_in_thread(function, *args)
+    return await asyncio.to_thread(function, *args)
 
 
 def discard_idle_worker_threads() -> None:

@@ -13,7 +13,7 @@ import anyio
 from ....node.config import Config
 from ....node.dispatch.session import Session
 from ....node.machine import Machine
-from ....node.platforms import entropy, forking
+from ....node.platforms import entropy, forking, hosting
 from ....node.platforms.clocks import monotonic_ns
 from ....node.runtime.system.clock import EmbeddedClock, update_clock
 from .event_loops import call_soon_threadsafe, current_loop
@@ -65,7 +65,7 @@ class MemoryServer:
         """Run the node's periodic tasks, such as key expiration, until cancelled."""
         while True:
             await anyio.sleep(_TICK_INTERVAL_S)
-            with _SERVER_ACCESS_LOCK:
+            with _SERVER_ACCESS_LOCK, hosting.standard_locale():
                 update_clock(self._machine.clock)
                 self._machine.update_expiry_timers()
                 self._machine.timers.run_due()
@@ -74,7 +74,7 @@ class MemoryServer:
 
     def handle_client_data(self, session: Session, data: bytes) -> None:
         """Serve a request."""
-        with _SERVER_ACCESS_LOCK:
+        with _SERVER_ACCESS_LOCK, hosting.standard_locale():
             update_clock(self._machine.clock)
             self._transports[session].queue_incoming(self._machine.process_input(session, data))
             self._deliver_push_messages()

@@ -20,6 +20,7 @@ from attrs import define, field
 from trio import CancelScope, RunFinishedError
 from trio.lowlevel import TrioToken
 
+from ....node.platforms import hosting
 from ..connections.event_loops import EventLoop, call_soon_threadsafe, current_loop
 from ..errors import CacheError
 from ..storage.shared_result import SharedResult
@@ -50,6 +51,9 @@ class _Job(SharedResult[object]):
         call_soon_threadsafe(self._loop, self.done.set)
 
     def run_in_worker(self) -> None:
+        # This thread belongs to the application's pool, but inherits the signal mask of the cache's
+        # thread if that has started it.
+        hosting.set_sigpipe_blocked(is_blocked=False)
         # Django keeps the language and time zone in asgiref's context variables, which other
         # threads ignore until they are restored as in `sync_to_async`.
         if restore := getattr(sys.modules.get("asgiref.sync"), "_restore_context", None):

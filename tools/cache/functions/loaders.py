@@ -5,9 +5,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-import anyio.to_thread
 import msgspec
 
+from ..connections.event_loops import run_in_thread
 from ..errors import LOG, CacheError
 from ..storage.batches import LoadBatcher
 from ..storage.cache_state import CacheState, LoopLocal
@@ -141,7 +141,7 @@ class Loader:
             self._policy.compress_min_bytes is not None
             and len(payload) >= self._policy.compress_min_bytes
         ):
-            payload = await anyio.to_thread.run_sync(compress_payload, payload)
+            payload = await run_in_thread(compress_payload, payload)
         ttl_ms = round(self._policy.ttl_ms_for_value(value) * (1 - _TTL_JITTER * random.random()))
         return LoadedValue(stored, payload, ttl_ms, self._policy.stale_window_ms, tags)
 

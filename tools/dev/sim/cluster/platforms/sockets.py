@@ -3,6 +3,8 @@
 import errno
 import socket
 
+import trio
+
 from clustrio.node.platforms.sockets import (
     allows_direct_descriptor_io,
     connect,
@@ -12,6 +14,7 @@ from clustrio.node.platforms.sockets import (
     send_all,
     set_no_delay,
     set_tcp_options,
+    use_shared_lookups,
 )
 
 from ..system.files import PipeWriter, WakeupPipe
@@ -23,6 +26,7 @@ from .files import close, read, write
 __all__ = [
     "Socket",
     "accept",
+    "accept_next",
     # This is always false, so the compiled core never calls the real `recv` or `send`.
     "allows_direct_descriptor_io",
     "close",
@@ -44,6 +48,7 @@ __all__ = [
     "set_no_delay",
     "set_tcp_options",
     "start_attempt",
+    "use_shared_lookups",
     "write",
 ]
 
@@ -63,6 +68,11 @@ def listen_tcp(host: str, port: int, backlog: int) -> Socket:
 
 def accept(listener: Socket, family: int) -> Socket:
     return listener.accept()
+
+
+async def accept_next(listener: trio.socket.SocketType) -> trio.socket.SocketType:
+    accepted, _ = await listener.accept()
+    return accepted
 
 
 def start_attempt(ip: str, port: int, source: str | None) -> Socket:

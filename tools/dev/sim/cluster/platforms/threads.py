@@ -1,7 +1,7 @@
 """Threads as events. Each job runs at one random moment, and reports at a later one."""
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from threading import Lock, Thread
 from typing import Any
@@ -18,6 +18,7 @@ __all__ = [
     "call_with_heartbeat",
     "current_id",
     "is_main_thread",
+    "map_concurrently",
     "run_in_thread",
     "start",
 ]
@@ -32,7 +33,7 @@ def is_main_thread() -> bool:
     return False
 
 
-def start(function: Callable[[], object], name: str, *, is_daemon: bool = True) -> Thread:
+def start(function: Callable[[], object], name: str, **options: bool) -> Thread:
     """Return a thread that never runs, because an endless function can't be made an event.
 
     A node starts only the watchdog of extensions like this, so their time limit isn't enforced.
@@ -65,6 +66,10 @@ def call_with_heartbeat(
     _run_as_thread(job)
 
 
+def map_concurrently(function: Callable[[Any], Any], items: Sequence[Any], limit: int) -> list[Any]:
+    return [function(item) for item in items]
+
+
 class Pool:
     """Runs one job at a time, however many threads are requested."""
 
@@ -72,8 +77,8 @@ class Pool:
         self._jobs: deque[tuple[Callable[[], Any], ResultCallback]] = deque()
         self._is_busy = False
 
-    def grow_to(self, count: int) -> None:
-        pass
+    def grow_to(self, count: int) -> int:
+        return count
 
     def submit(self, job: Callable[[], Any], report: ResultCallback) -> None:
         self._jobs.append((job, report))

@@ -235,10 +235,11 @@ def patch_trio() -> None:
     """Make trio's scheduling repeatable, and replace its sockets."""
     streams = import_module("trio._highlevel_open_tcp_stream")
     vars(_trio_run_module).update(_ALLOW_DETERMINISTIC_SCHEDULING=True)
-    vars(trio.socket).update(from_stdlib_socket=_TrioSocket, getaddrinfo=_async_getaddrinfo)
-    vars(streams).update(
-        getaddrinfo=_async_getaddrinfo, socket=lambda *_: _TrioSocket(Socket(calling_process()))
-    )
+    vars(trio.socket).update(from_stdlib_socket=_TrioSocket)
+    for module in (trio.socket, streams):
+        vars(module).update(
+            getaddrinfo=_async_getaddrinfo, socket=lambda *_: _TrioSocket(Socket(calling_process()))
+        )
 
 
 def seed_trio(seed: int) -> None:
