@@ -108,6 +108,11 @@ VIOLATION_CASES = {
         "isdir",
     ),
     "check_system_calls, open": ("node/runtime/a.py", "open('a', 'rb')\n", "open uses the system"),
+    "check_thread_starts": (
+        "tools/local/a.py",
+        "import threading\nthreading.Thread(target=print).start()\n",
+        "Thread: use platforms.threads",
+    ),
     "check_built_in_extension_imports": (
         "node/modules/a.py",
         "from .b import c\nfrom ...extension import d\nfrom ...extension.unstable import e\n"

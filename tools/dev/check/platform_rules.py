@@ -45,6 +45,12 @@ _PURE_SYSTEM_APIS: Final = (
     "os.path.normpath", "os.path.split", "os.path.splitext",
     "pathlib.PurePath", "signal.Signals", "socket.gaierror", "subprocess.TimeoutExpired",
 )  # fmt: skip
+#: The code that can run in a user's process, as opposed to that of a `clustrio` command.
+_EMBEDDED_PATHS: Final = (
+    "node/", "tools/cache/", "tools/chaos/", "tools/discovery/", "tools/local/", "tools/observe/",
+    "tools/pytest_cluster/",
+)  # fmt: skip
+_THREAD_STARTERS: Final = ("Thread", "ThreadPoolExecutor", "start_new_thread", "start_thread_soon")
 
 
 def _imported_names(source: SourceFile) -> dict[str, str]:
@@ -115,6 +121,17 @@ def check_platform_dependencies(source: SourceFile) -> Iterator[Violation]:
     location = "tests/support/platforms.py" if is_test else "node/platforms"
     for line, name in found:
         yield Violation(source.path, line, f"{name} depends on the platform: use {location}")
+
+
+def check_thread_starts(source: SourceFile) -> Iterator[Violation]:
+    """Report threads that would depend on the settings of a user's process."""
+    if not source.path.startswith(_EMBEDDED_PATHS) or source.path == "node/platforms/threads.py":
+        return
+    for node in walk(source.tree):
+        if isinstance(node, ast.Call):
+            name = ast.unparse(node.func).rpartition(".")[2]
+            if name in _THREAD_STARTERS:
+                yield Violation(source.path, node.lineno, f"{name}: use platforms.threads instead")
 
 
 def check_system_calls(source: SourceFile) -> Iterator[Violation]:
