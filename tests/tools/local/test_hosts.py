@@ -12,9 +12,10 @@ import pytest
 import trio
 
 from clustrio import LocalCluster
-from clustrio.node.platforms import sockets
+from clustrio.node.platforms import USES_LINUX_FEATURES, sockets
 from clustrio.tools.local.errors import NodeStartError
 
+from ...support.platforms import IS_LINUX
 from ...support.waiting import GENEROUS_TIMEOUT_S
 from . import host_program
 
@@ -22,6 +23,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.posix]
 
 REQUIRE_LOCALE_VARIABLE: Final = "CLUSTRIO_REQUIRE_LOCALE"
 COMMA_LOCALE: Final = "de_DE.ISO8859-1"
+HABITS: Final = [*host_program.HABITS]
+if IS_LINUX and not USES_LINUX_FEATURES:
+    # The portable code uses psutil, which calls `open` on Linux but not on macOS or Windows.
+    HABITS.remove("mock_open")
 
 
 @pytest.fixture(scope="module")
@@ -52,12 +57,12 @@ def run_python(*args: str, variables: Mapping[str, str] | None = None) -> None:
 
 
 @pytest.mark.ci_cases("*-all")
-@pytest.mark.parametrize("habit", ["all", *host_program.HABITS])
+@pytest.mark.parametrize("habit", ["all", *HABITS])
 @pytest.mark.parametrize("guest", host_program.GUESTS)
 def test_guest_and_application_do_not_affect_each_other(
     guest: str, habit: str, request: pytest.FixtureRequest
 ) -> None:
-    habits = [*host_program.HABITS] if habit == "all" else [habit]
+    habits = HABITS if habit == "all" else [habit]
     variables = request.getfixturevalue("comma_locale") if "decimal_comma" in habits else {}
     # Running it as a module would import this package, and with it parts of Clustrio.
     run_python("-P", host_program.__file__, guest, *habits, variables=variables)
