@@ -84,11 +84,16 @@ def server() -> Iterator[Check]:
 def cluster(mode: str) -> Iterator[Check]:
     with clustrio.LocalCluster(1, 2, mode=mode, node_timeout_ms=1000 * TIMEOUT_S) as nodes:
         primary, _, dead = nodes.nodes
-        # The other nodes keep trying to connect to this one.
         nodes.kill(dead)
         with closing(redis.Redis(primary.host, primary.port, **CLIENT_OPTIONS)) as client:
             hang_up_before_replies(client, primary.port)
-            yield lambda: check_commands(client)
+
+            def check() -> None:
+                # The replica opens a new connection, whatever the application is doing.
+                client.client_kill_filter(_type="replica")
+                check_commands(client)
+
+            yield check
         # The full sync runs in several threads.
         nodes.restart(dead)
         while dead.call("DBSIZE") != primary.call("DBSIZE"):
