@@ -82,6 +82,7 @@ class Turns:
                 continue  # It has disconnected, or was served during a long-running command.
             del self.queue[session]
             session.current_wait = None
+            session.last_request_ms = self._context.clock.unfrozen_now_ms
             yield session
             if self._is_pass_late(started_ns, self._context.timer_ns()):
                 return

@@ -403,6 +403,39 @@ def test_queued_client_is_not_reported_as_blocked(timed: TimedNode) -> None:
     assert not timed.plane.connections
 
 
+@pytest.mark.parametrize(
+    ("requests", "ending"),
+    [
+        (encode_command([b"BLPOP", b"key", b"0"]), encode_command([b"RPUSH", b"key", b"job"])),
+        (encode_command([b"BLPOP", b"key", b"15"]), b""),
+        (_REJECTED * 30, b""),
+    ],
+    ids=["woken", "timed out", "next turn"],
+)
+def test_idle_timeout_starts_when_a_wait_ends(
+    timed: TimedNode, requests: bytes, ending: bytes
+) -> None:
+    timed.step_ns = TURN_NS
+    timed.node.call("CONFIG", "SET", "timeout", 10)
+    timed.plane._update_cached_time = lambda: None  # type: ignore[method-assign]
+    client = timed.connect()
+    client.send(requests)
+    timed.plane.run_one_pass(timed.plane.poller.poll(0))
+    assert client.session.current_wait is not None
+    timed.node.advance(20_000)
+    timed.connect().send(ending)
+    timed.plane.run_one_pass(timed.plane.poller.poll(0))
+    timed.machine.clients.expire_waits()
+    timed.run_until(lambda: client.session.current_wait is None)
+
+    def is_open_after_six_seconds() -> bool:
+        timed.node.advance(6000)
+        timed.machine.clients.close_idle()
+        return not client.session.is_closing_now
+
+    assert [is_open_after_six_seconds() for _ in range(2)] == [True, False]
+
+
 @pytest.mark.slow
 def test_requests_of_a_client_that_does_not_read_run_without_piling_up(timed: TimedNode) -> None:
     timed.step_ns = TURN_NS // 100
