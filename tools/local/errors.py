@@ -1,6 +1,5 @@
 """Exceptions raised by local servers and clusters."""
 
-from ...node.platforms import hosting
 from ..discovery.errors import LocalServerError as LocalServerError
 from ..discovery.errors import NodeDownError as NodeDownError
 from ..discovery.errors import WaitTimeoutError as WaitTimeoutError
@@ -34,6 +33,9 @@ def crash_error(name: str, log: str) -> NodeDownError:
 
 def reject_gevent() -> None:
     """Raise NodeStartError if gevent or eventlet has replaced the threads and sockets."""
+    # Imported lazily, so that importing the public exceptions stays cheap.
+    from ...node.platforms import hosting
+
     if library := hosting.find_green_thread_library():
         raise NodeStartError(
             f"Clustrio can't run in a process that {library} has monkey-patched. Run the server "

@@ -1,7 +1,6 @@
 """Tests for the adjustment of timeouts on a busy machine."""
 
 from itertools import count
-from types import SimpleNamespace
 
 import pytest
 
@@ -51,8 +50,7 @@ def test_wait_until_extends_timeout_on_busy_machine(
 ) -> None:
     load[0] = 40
     clock = count()
-    time = SimpleNamespace(sleep=lambda seconds: None)
-    monkeypatch.setattr("clustrio.tools.common.polling.time", time)
+    monkeypatch.setattr("clustrio.tools.common.polling.sleep", lambda seconds: None)
     monkeypatch.setattr("clustrio.tools.common.polling.monotonic", lambda: next(clock))
     answers = iter(["not yet"] * 10)
     assert wait_while_pending("the late", lambda: next(answers, ""), timeout_s=10) > 10
