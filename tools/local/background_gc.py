@@ -19,10 +19,11 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from types import FrameType
-from typing import Final
+from typing import Final, NamedTuple
 
 from ...node.platforms import forking, hosting, threads
 from ...node.platforms.hosting import SUSPENDED_GC_THRESHOLD_OFFSET
+from ...node.platforms.process import resident_bytes
 
 THREAD_NAME: Final = "clustrio: garbage collector"
 _COLLECTION_INTERVAL_S: Final = 0.05
@@ -31,6 +32,9 @@ _FULL_COLLECTION_GROWTH_FACTOR: Final = 1.25
 #: Stop waiting for the main thread after this many new objects. Our own threads create fewer than
 #: that, even when they import the server, unless they store a lot of data.
 _OVERDUE_OBJECT_COUNT: Final = 200_000
+#: Also stop waiting once the process has grown by this much, because a few cycles can hold large
+#: buffers. Importing the server takes less than half as much.
+_OVERDUE_BYTES: Final = 100_000_000
 #: A finalizer may be waiting for the thread that is stopping the collector.
 _STOP_TIMEOUT_S: Final = 1.0
 
@@ -60,6 +64,22 @@ def _is_controlling_a_server(frame: FrameType | None) -> bool:
     return frame is not None
 
 
+class _Usage(NamedTuple):
+    """The number of young objects, and the size of the process."""
+
+    object_count: int
+    resident_bytes: int
+
+
+def _is_overdue(at_request: _Usage, now: _Usage) -> bool:
+    """Return whether too much was allocated since the main thread was asked to collect."""
+    new_object_count = now.object_count - at_request.object_count
+    has_grown = now.resident_bytes - at_request.resident_bytes > _OVERDUE_BYTES
+    # Growth alone proves nothing, because the main thread may be filling a large array.
+    limit = _application_threshold() if has_grown else _OVERDUE_OBJECT_COUNT
+    return new_object_count > limit
+
+
 class _BackgroundGarbageCollector:
     """The timer thread, which all servers and caches of the process share."""
 
@@ -69,9 +89,9 @@ class _BackgroundGarbageCollector:
         self._user_count = 0
         self._thread_and_stop_event: tuple[threading.Thread, threading.Event] | None = None
         self._main_thread_call = hosting.MainThreadCall(self._run_in_main_thread)
-        #: The timer collects above this count of young objects. None unless it is waiting for the
-        #: main thread.
-        self._overdue_count: int | None = None
+        #: The usage from which the timer measures growth. None unless it is waiting for the main
+        #: thread.
+        self._usage_at_request: _Usage | None = None
         self._young_collection_count = 0
         #: The size of the heap after the last full collection, or its minimum since then.
         self._baseline_heap_blocks = sys.maxsize
@@ -115,7 +135,7 @@ class _BackgroundGarbageCollector:
     def _resume_automatic_gc(self) -> None:
         with self._lock:
             if self._thread_and_stop_event is None:
-                self._overdue_count = None
+                self._usage_at_request = None
                 gc.set_threshold(_application_threshold())
 
     def _run(self, stop: threading.Event) -> None:
@@ -129,17 +149,17 @@ class _BackgroundGarbageCollector:
                 self._collect_if_overdue()
                 self._main_thread_call.request()
             elif not gc.isenabled():
-                self._overdue_count = None
+                self._usage_at_request = None
 
     def _collect_if_overdue(self) -> None:
-        count = gc.get_count()[0]
-        overdue_count = self._overdue_count
-        if overdue_count is None:
+        usage = _Usage(gc.get_count()[0], resident_bytes())
+        at_request = self._usage_at_request
+        if at_request is None:
             # The main thread may have created all objects so far, so only later ones count.
-            self._overdue_count = count + _OVERDUE_OBJECT_COUNT
-        elif count > overdue_count:
+            self._usage_at_request = usage
+        elif _is_overdue(at_request, usage):
             # Don't wait again until the main thread has responded.
-            self._overdue_count = 0
+            self._usage_at_request = _Usage(-_OVERDUE_OBJECT_COUNT, 0)
             self._collect()
 
     def _run_in_main_thread(self, frame: FrameType | None) -> None:
@@ -151,7 +171,7 @@ class _BackgroundGarbageCollector:
         # that sends a command would then never get its reply. The timer asks again.
         if _is_controlling_a_server(frame):
             return
-        self._overdue_count = None
+        self._usage_at_request = None
         # The application may have collected, or called `gc.disable()`, since the request.
         if _is_collection_due():
             self._collect()

@@ -1,6 +1,7 @@
 """An application's finalizers run in its main thread, and may use an embedded server."""
 
 import gc
+import itertools
 import operator
 import threading
 import weakref
@@ -123,6 +124,10 @@ def test_garbage_of_the_main_thread_waits_for_it_however_much_there_is(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(background_gc, "_OVERDUE_OBJECT_COUNT", 2000)
+    # The main thread may be filling a large buffer, or a server may be storing large values.
+    sizes = itertools.count(step=10**9)
+    monkeypatch.setattr(background_gc, "resident_bytes", sizes.__next__)
+    gc.set_threshold(2000)
     threads: list[threading.Thread] = []
     kept: list[object] = []
 
@@ -150,10 +155,13 @@ def test_garbage_of_the_main_thread_waits_for_it_however_much_there_is(
     assert threads == [threading.main_thread()]
 
 
+@pytest.mark.parametrize(("object_count", "object_bytes"), [(2000, 0), (10**9, 1000)])
 def test_garbage_of_workers_is_collected_while_the_main_thread_is_blocked(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, object_count: int, object_bytes: int
 ) -> None:
-    monkeypatch.setattr(background_gc, "_OVERDUE_OBJECT_COUNT", 2000)
+    monkeypatch.setattr(background_gc, "_OVERDUE_OBJECT_COUNT", object_count)
+    monkeypatch.setattr(background_gc, "_OVERDUE_BYTES", 1_000_000)
+    monkeypatch.setattr(background_gc, "resident_bytes", lambda: object_bytes * gc.get_count()[0])
     finalized = threading.Event()
     threads: list[str] = []
 
