@@ -16,7 +16,7 @@ in a process that was forked without Python's hooks, and so has no timer.
 import gc
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
 from typing import Final, NamedTuple
@@ -57,11 +57,18 @@ def _is_collection_due() -> bool:
     return gc.isenabled() and 0 < _application_threshold() < gc.get_count()[0]
 
 
-def _is_controlling_a_server(frame: FrameType | None) -> bool:
-    """Return whether a frame belongs to a call into this package, such as `Server.reset()`."""
-    while frame is not None and frame.f_globals.get("__package__") != __package__:
+def _may_hold_our_lock(frame: FrameType | None) -> bool:
+    """Return whether a frame belongs to a call that may hold a lock which our threads need.
+
+    Calls into this package, such as `Server.reset()`, take the lock of a Future. trio holds a lock
+    while it wakes an event loop, such as that of a `Cache`.
+    """
+    while frame is not None:
+        is_in_this_package = frame.f_globals.get("__package__") == __package__
+        if is_in_this_package or frame.f_code.co_qualname == "TrioToken.run_sync_soon":
+            return True
         frame = frame.f_back
-    return frame is not None
+    return False
 
 
 class _Usage(NamedTuple):
@@ -167,9 +174,8 @@ class _BackgroundGarbageCollector:
         if not self._user_count:
             self._stop_if_unused()
             return
-        # Our own calls take locks that a node also needs, such as that of a Future. A finalizer
-        # that sends a command would then never get its reply. The timer asks again.
-        if _is_controlling_a_server(frame):
+        # A finalizer that sends a command would never get its reply. The timer asks again.
+        if _may_hold_our_lock(frame):
             return
         self._usage_at_request = None
         # The application may have collected, or called `gc.disable()`, since the request.
@@ -209,6 +215,13 @@ def collecting_in_background() -> Iterator[None]:
         yield
     finally:
         _COLLECTOR.remove_user()
+
+
+def call_without_finalizers[T](function: Callable[[], T]) -> T:
+    """Call a function that takes a lock which a finalizer may need, even in the main thread."""
+    # The main thread doesn't collect while this frame is on its stack.
+    with collecting_in_background():
+        return function()
 
 
 @contextmanager
