@@ -58,6 +58,18 @@ def test_daemon_forks_before_loading_server_and_logs_its_own_pid(
     assert not {"trio", "clustrio.node.core"} & {*loaded}
 
 
+@pytest.mark.parametrize("redirections", ["<&-", "<&- >&- 2>&-"])
+def test_daemon_starts_with_closed_standard_streams(
+    port: int, tmp_path: Path, redirections: str
+) -> None:
+    args = f"--port {port} --daemonize yes --pidfile pid --user alice on".split()
+    command = [sys.executable, "-m", "clustrio.node", "--dir", str(tmp_path), *args]
+    subprocess.run(["sh", "-c", f'"$@" {redirections}', "sh", *command], timeout=60, check=True)
+    wait_for((tmp_path / "pid").exists)
+    with closing(LocalConnection(port)) as connection:
+        assert connection.call("PING") == b"PONG"
+
+
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
