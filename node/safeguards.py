@@ -22,6 +22,9 @@ class Safeguards:
     #: A node sends heartbeats during a script. Redis is silent until `busy-reply-threshold`, so it
     #: may be replaced.
     sends_heartbeats_during_scripts: bool = True
+    #: A restarted node takes part in the cluster while it loads its data. Redis is silent, so it
+    #: reports CLUSTERDOWN and may be replaced, and a primary's delay of 2 s only starts afterward.
+    gossips_while_loading: bool = True
     #: A replica redirects reads of slots whose keys it hasn't received yet. Redis reports these
     #: keys as missing.
     redirects_reads_until_synced: bool = True

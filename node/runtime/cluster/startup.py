@@ -126,7 +126,7 @@ def start_timers(machine: Machine, cluster: Cluster) -> None:
     """Start the timers of the gossip core and the durable shard."""
     timers = machine.timers
     shard = cluster.durable_shard
-    cluster.timer.start()
+    cluster.start_ticking()
     is_tick_requested = False
 
     def tick_shard() -> None:

@@ -14,6 +14,7 @@ from .client import (
     Observations,
     count_keys,
     find_shard,
+    happens_within,
     replicate_keys,
     retry,
     write_keys,
@@ -26,6 +27,8 @@ SLOW_LOADING: Final = {
     "loading-process-events-interval-bytes": "1024",
     "rdbcompression": "no",
 }
+#: Loading `KEYS` takes 15 s.
+VERY_SLOW_LOADING: Final = SLOW_LOADING | {"key-load-delay": "150000"}
 
 
 @in_cluster(depends_on=("cluster-refuse-stale-primary",))
@@ -116,21 +119,50 @@ def only_replica_restarts(cluster: LocalCluster) -> Observations:
     return {"keys left of 100": count_keys(cluster, timeout_s=4 * NODE_TIMEOUT_S)}
 
 
-@in_cluster(
-    replicas=0,
-    options=SLOW_LOADING | {"key-load-delay": "150000"},
-    difference="With `cluster-refuse-stale-primary no`, a restarted primary only reports "
-    "`CLUSTERDOWN` for its first 2 s. Redis does so until it has loaded its data.",
-)
+def _restart_with_snapshot(cluster: LocalCluster, node: Node) -> None:
+    """Restart a node of the shard of `KEYS`, and return once it has started to load them."""
+    replicate_keys(cluster.primary_of(KEY), value="x" * 1000)
+    node.call("SAVE")
+    cluster.restart(node, wait=False)
+    retry(lambda: Client(node)("INFO", "server"))
+
+
+@in_cluster(node_timeout_ms=60_000, options=VERY_SLOW_LOADING)
 def request_while_loading(cluster: LocalCluster) -> Observations:
-    """A client sends a request while a restarted node is loading its snapshot."""
-    primary = cluster.primary_of(KEY)
-    write_keys(primary, value="x" * 1000)
-    primary.call("SAVE")
-    cluster.restart(primary, wait=False)
-    retry(lambda: Client(primary)("INFO", "server"))
+    """A client sends requests while a restarted primary is loading its snapshot, and afterward."""
+    primary, _ = find_shard(cluster)
+    _restart_with_snapshot(cluster, primary)
     time.sleep(4)
-    return {"`PING`": Client(primary)("PING"), "read": Client(primary)("GET", KEY)}
+    client = Client(primary)
+    loading_at_s = time.monotonic()
+    observations = {"`PING`": client("PING"), "read": client("GET", KEY)}
+    while True:
+        sent_at_s = time.monotonic()
+        if client("PING") != "LOADING":
+            break
+        loading_at_s = sent_at_s
+    retry(lambda: client("GET", KEY))
+    return observations | {"down for 2 s after loading": time.monotonic() - loading_at_s > 1.8}
+
+
+@in_cluster(options=VERY_SLOW_LOADING)
+def request_while_replica_is_loading(cluster: LocalCluster) -> Observations:
+    """A client sends a request while a restarted replica is loading its snapshot."""
+    _, replica = find_shard(cluster)
+    _restart_with_snapshot(cluster, replica)
+    return {"read": Client(replica)("GET", KEY)}
+
+
+@in_cluster(
+    node_timeout_ms=NODE_TIMEOUT_MS,
+    options=VERY_SLOW_LOADING,
+    depends_on=("gossips_while_loading",),
+)
+def loading_outlasts_node_timeout(cluster: LocalCluster) -> Observations:
+    """A restarted primary takes longer than the node timeout to load its snapshot."""
+    primary, replica = find_shard(cluster)
+    _restart_with_snapshot(cluster, primary)
+    return {"replaced within 14 s": happens_within(14, lambda: replica.role == "primary")}
 
 
 def _find_aof(node: Node) -> Path:

@@ -44,8 +44,10 @@ def _format_accident(accident: Accident, record: Record) -> str:
     for name in record["redis"]:
         values = (_format_value(record[target][name]) for target in TARGETS)
         rows.append([name[0].upper() + name[1:], *values])
+    text = f"**{accident.title}.** {accident.difference}".strip()
     paragraphs = (
-        textwrap.fill(f"**{accident.title}.** {accident.difference}".strip(), _LINE_LENGTH),
+        # Markdown would render a line break within `cluster-node-timeout` as a space.
+        textwrap.fill(text, _LINE_LENGTH, break_on_hyphens=False),
         f"[`{accident.name}()`](../../../{path}.py)",
     )
     table = "\n".join(f"| {' | '.join(row)} |" for row in rows)
