@@ -28,6 +28,9 @@ class Safeguards:
     #: A replica redirects reads of slots whose keys it hasn't received yet. Redis reports these
     #: keys as missing.
     redirects_reads_until_synced: bool = True
+    #: A replica waits longer after each failed full sync, to spare its primary. Redis retries every
+    #: second, so it recovers sooner once the fault is gone.
+    backs_off_after_failed_full_syncs: bool = True
     #: MIGRATE only deletes the keys of an open slot once the target's replicas have them. Redis
     #: deletes them when the target replies.
     waits_for_replicas_in_migrate: bool = True

@@ -128,3 +128,23 @@ def read_during_full_sync(cluster: LocalCluster) -> Observations:
         primary.call("CLIENT", "KILL", "TYPE", "replica")
         write_keys(primary, value="x" * 4000)
     return {"gets `LOADING`": happens_within(15, lambda: reader("GET", KEY) == "LOADING")}
+
+
+@in_cluster(
+    primaries=1,
+    options={"repl-backlog-size": "16kb"},
+    depends_on=("backs_off_after_failed_full_syncs",),
+)
+def full_syncs_fail_until_disk_is_freed(cluster: LocalCluster) -> Observations:
+    """Five full syncs in a row fail because the replica's disk is full, and then it is freed."""
+    primary, replica = find_shard(cluster)
+    replicate_keys(primary)
+    last_sync = int(primary.info("stats")["sync_full"]) + 5
+    with cluster.fill_disk(replica):
+        with cluster.partition(primary, replica):
+            primary.call("CLIENT", "KILL", "TYPE", "replica")
+            write_keys(primary, value="x" * 4000)
+        assert happens_within(60, lambda: int(primary.info("stats")["sync_full"]) >= last_sync)
+        cluster.wait_for(lambda: primary.info("replication")["connected_slaves"] == "0")
+    is_up = happens_within(10, lambda: replica.info("replication")["master_link_status"] == "up")
+    return {"in sync within 10 s": is_up}
