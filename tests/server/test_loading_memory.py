@@ -272,17 +272,29 @@ def test_many_small_keys_load_within_memory_limit(size_bytes: int) -> None:
 
 
 def _accept_replica(listener: socket.socket) -> socket.socket:
-    """Accept a connection, and answer the handshake up to PSYNC."""
-    link = listener.accept()[0]
+    """Return the first connection that requests a sync. A replica that backs off only pings."""
+    while True:
+        link = listener.accept()[0]
+        if _answer_until_psync(link):
+            return link
+        link.close()
+
+
+def _answer_until_psync(link: socket.socket) -> bool:
+    """Answer the handshake up to PSYNC. Return False if the replica disconnects first."""
     link.settimeout(GENEROUS_TIMEOUT_S)
     reader = hiredis.Reader()
     while True:
         while not (request := reader.gets()):
-            data = link.recv(4096)
-            assert data, "the replica has disconnected"
+            try:
+                data = link.recv(4096)
+            except ConnectionResetError:
+                return False
+            if not data:
+                return False
             reader.feed(data)
         if request[0] == b"PSYNC":
-            return link
+            return True
         link.sendall(b"+PONG\r\n" if request[0] == b"PING" else b"+OK\r\n")
 
 
