@@ -17,8 +17,9 @@ from .comparing import verify
 from .cutover import Cutover, disconnect_followers
 from .endpoint import ImportEndpoint
 from .errors import TransientImportError, unreachable_error
-from .follower import Follower
+from .follower import follow
 from .omissions import uncopied_state_warnings
+from .planning import plan_import
 
 
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
@@ -100,24 +101,20 @@ def _run_follower(
     options: argparse.Namespace,
     screen: CommandOutput,
 ) -> CommandResult:
-    follower = Follower(source, target, screen, should_verify=options.verify)
-    follower.check_preconditions(should_replace=options.replace)
+    plan = plan_import(source, target, should_replace=options.replace)
     screen.print_result(
-        f"{format_count(follower.source_key_count, 'key')} will be copied from {source.seed}"
+        f"{format_count(plan.source_key_count, 'key')} will be copied from {source.seed}"
     )
     for warning in uncopied_state_warnings(source, target):
         screen.warn(warning)
-    loses_data = options.replace and follower.target_data_description
+    loses_data = options.replace and plan.target_contents
     if loses_data:
-        screen.print_result(
-            f"the target's {follower.target_data_description} will be replaced", "yellow"
-        )
+        screen.print_result(f"the target's {plan.target_contents} will be replaced", "yellow")
     if options.dry_run:
-        return CommandResult.ok({"dry_run": True, "source_keys": follower.source_key_count})
+        return CommandResult.ok({"dry_run": True, "source_keys": plan.source_key_count})
     if loses_data:
         _confirm(screen, f"replace all data in {target.seed}?", "not-empty", options)
-    follower.claim_target()
-    follower.run()
+    follow(source, target, plan, screen, should_verify=options.verify)
     screen.print_result("The import is complete.", "green")
     return CommandResult.ok()
 

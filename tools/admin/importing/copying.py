@@ -35,8 +35,8 @@ class Copier:
         #: The last huge key that couldn't be sent, and the number of attempts.
         self._last_huge_key_and_attempts = b"", 0
 
-    def read_target_size_limits(self, streams: StreamChecksums) -> None:
-        """Read the target's size limits after connecting."""
+    def start_session(self, streams: StreamChecksums) -> None:
+        """Use the stream checksums of a new session, and read the target's size limits again."""
         self._stream_checksums = streams
         limits: list[int] = []
         for address in self._target.primaries:

@@ -71,11 +71,10 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         self.source_or_target = role
         self.seed = seed
         self.primaries: dict[Address, Primary] = {}
-        #: Called for each connection that is added after `open()`, before it is used.
-        self.on_new_connection: Callable[[], None] = lambda: None
         self.was_client_name_accepted = True
         self.connection_options = access.with_seed_tls_hostname(seed)
         self._client_name = ""
+        self._on_new_connection: Callable[[], None] = lambda: None
         self._links: dict[tuple[Address, int], Link] = {}
         self._push_links: list[Link] = []
         #: The IDs of the cluster's nodes, which replace the seed if it is down.
@@ -93,11 +92,14 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         self._links = {}
         self._push_links = []
 
-    def open(self, name: str) -> None:
-        """Replace all connections, and discover the topology. `name` appears in CLIENT LIST."""
+    def open(self, name: str, on_new_connection: Callable[[], None] = lambda: None) -> None:
+        """Replace all connections, and discover the topology. `name` appears in CLIENT LIST.
+
+        `on_new_connection` is called for each connection that is added later, before it is used.
+        """
         self.close()
         self._client_name = name
-        self.on_new_connection = lambda: None
+        self._on_new_connection = on_new_connection
         waiting = self._find_primaries()
         primaries = dict[Address, Primary]()
         while waiting:
@@ -200,7 +202,7 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
                     "more",
                 )
             link.raise_if_error(["SELECT"], reply)
-            self.on_new_connection()
+            self._on_new_connection()
         return self._links[address, database]
 
     def existing_links_to(self, address: Address) -> list[Link]:
@@ -342,7 +344,10 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         tolerated: tuple[str, ...],
         size: int,
     ) -> list[Reply]:
-        """Follow the redirects for one key, and raise an exception for any other error."""
+        """Follow the redirects for one key, and raise an exception for any other error.
+
+        `replies` are those of the slot's owner, or None if the commands must be sent to it first.
+        """
         exchange = ClusterRequest(
             self._topology, key_slot(key), *commands, retries_only_redirects=True
         )
@@ -383,7 +388,10 @@ class ImportEndpoint(contextlib.AbstractContextManager["ImportEndpoint"]):
         }
 
     def scan(self) -> Iterator[tuple[int, list[bytes]]]:
-        """Yield all keys except the import's own, in batches, each with its database."""
+        """Yield all keys except the import's own, in batches, each with its database.
+
+        A SCAN without keys yields an empty batch, so that the caller can check its deadline.
+        """
         for address, databases in self.key_counts().items():
             for database in databases:
                 cursor = b""

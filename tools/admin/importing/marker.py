@@ -73,6 +73,10 @@ def decode_marker_untrusted(value: object) -> ImportMarker | None:
     return ImportMarker(source, follower, shards, *rest)
 
 
+def count_keys(shards: Sequence[SourceShard]) -> int:
+    return sum(shard.keys for shard in shards)
+
+
 def describe_lost_keys(before: Sequence[SourceShard], now: Sequence[SourceShard]) -> str:
     """Describe a shard that was replaced and lost over half of its keys, or return ""."""
     running = {shard.run_id for shard in now}

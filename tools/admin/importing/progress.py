@@ -5,7 +5,7 @@ import math
 import threading
 import time
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, Literal
 
 from attrs import define
 
@@ -20,7 +20,8 @@ _TEXT_REPORT_INTERVAL_S: Final = 5.0
 class Progress:
     """The values that are reported. Only the follower's thread changes them."""
 
-    state: str = "copying"
+    #: "copying" during a pass, and "following" once a pass has brought the target in sync.
+    state: Literal["copying", "verifying", "following", "reconnecting"] = "copying"
     change_detection_mode: str = "tracking"
     synced_up_to_time: float = UNKNOWN_PAST_TIME
     full_copy_count: int = 0
