@@ -18,12 +18,13 @@ import secrets
 import tempfile
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import hiredis
+from attrs import Factory, define, frozen
 
 from ....node.formats.rdb.options import no_evict_flag_dropped_warning
 from ....slots.hashing import hash_tag_for_slot
@@ -40,7 +41,7 @@ from ..backup_storage import (
     newest_complete_backup,
     parse_backup_location,
 )
-from ..connection import Connection
+from ..connection import Connection, close_all
 from ..consistent_snapshot import require_stable_slot_owners
 from ..failures import AdminError, ReplyError
 from ..non_key_restore import quote_bytes
@@ -88,6 +89,26 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_confirmation_options(parser)
 
 
+@define
+class _KeyCounts:
+    """What happens to the keys of a backup in one pass over its files."""
+
+    restored: int = 0
+    already_existing: int = 0
+    expired: int = 0
+
+
+@frozen
+class _Outcome:
+    """The result of a restore, or the expected result in a dry run."""
+
+    keys: _KeyCounts = Factory(_KeyCounts)
+    #: The number of keys in slots that their nodes didn't own, which aren't restored.
+    unowned_key_count: int = 0
+    #: The commands that restore functions and indexes.
+    commands: Sequence[str] = ()
+
+
 def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     source = options.backup
     reject_address_as_path(source)
@@ -98,7 +119,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
                 screen.print_result(
                     "the cluster is not waiting for a restore, so nothing was restored"
                 )
-                return CommandResult.ok(_json_fields(source, options, (0, 0, 0, 0), []))
+                return CommandResult.ok(_json_fields(source, options, _Outcome()))
     with ExitStack() as exit_stack:
         try:
             source, path = _fetch_backup(source, exit_stack, screen)
@@ -106,18 +127,31 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             hint = "check the path; downloads from an object store are staged in TMPDIR"
             raise AdminError(f"{failure.filename or source}: {failure.strerror}", hint) from None
         snapshots = _find_snapshots(path)
-        cluster = exit_stack.enter_context(open_cluster(options))
-        owners = require_stable_slot_owners(cluster, "to receive keys")
-        is_awaiting_restore = options.if_waiting or _is_awaiting_restore(cluster)
-        restorer = _Restorer(
-            owners, snapshots, exit_stack, options, screen, is_awaited=is_awaiting_restore
-        )
+        with open_cluster(options) as cluster:
+            outcome = _restore(cluster, source, snapshots, options, screen)
+    _show_outcome(outcome, screen, is_dry_run=options.dry_run)
+    return CommandResult.ok(_json_fields(source, options, outcome))
+
+
+def _restore(
+    cluster: Cluster,
+    source: str,
+    snapshots: Sequence[RdbFile],
+    options: argparse.Namespace,
+    screen: CommandOutput,
+) -> _Outcome:
+    owners = require_stable_slot_owners(cluster, "to receive keys")
+    is_awaited = options.if_waiting or _is_awaiting_restore(cluster)
+    with closing(_OwnerConnections(owners, is_awaited=is_awaited)) as connections:
+        restorer = _KeyRestorer(connections, snapshots, options, screen)
         screen.print_result(
             f"{format_count(len(snapshots), 'file')} to load ({restorer.total_bytes:,} bytes)"
         )
-        restorer.check_restorable()
+        # This reads the files, so their counts and their other contents are known afterward.
+        counts = restorer.check_keys()
+        _require_no_module_data(snapshots, options)
         steps = non_key_restore.plan_non_key_restore(
-            snapshots, restorer.primary_connections, restorer.should_replace
+            snapshots, connections.to_all_owners, partial(_should_replace, options)
         )
         if not (options.allow_empty or any(snapshot.key_count for snapshot in snapshots)):
             raise AdminError(f"{source} contains no keys", _empty_backup_hint(options.backup))
@@ -129,37 +163,60 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             # it.
             for step in steps:
                 step.connection.call(*step.command)
-            restorer.restore_keys()
-            if is_awaiting_restore:
-                restorer.wait_for_replication(cluster)
+            counts = restorer.restore_keys()
+            if is_awaited:
+                connections.wait_for_replication(cluster, screen)
             restorer.verify_keys_exist()
-            if is_awaiting_restore:
+            if is_awaited:
                 _end_restore_mode(cluster, owners, screen)
-    verb = "would be restored" if options.dry_run else "restored"
-    screen.print_result(f"{format_count(restorer.restored_count, 'key')} {verb}", "green")
-    if restorer.already_existing_count or restorer.expired_count:
-        screen.print_result(
-            f"{restorer.already_existing_count} already existed, {restorer.expired_count} had "
-            "expired"
+    return _Outcome(counts, sum(snapshot.unowned_key_count for snapshot in snapshots), commands)
+
+
+def _require_no_module_data(snapshots: Sequence[RdbFile], options: argparse.Namespace) -> None:
+    modules = {name for snapshot in snapshots for name in snapshot.modules_with_aux_data}
+    if modules and not options.skip_module_data:
+        raise AdminError(
+            f"the data of these modules cannot be restored: {', '.join(sorted(modules))}",
+            "use --skip-module-data to restore the rest",
         )
-    if foreign := sum(snapshot.unowned_key_count for snapshot in snapshots):
-        screen.print_result(
-            f"{foreign} skipped because they were in slots that their nodes did not own"
-        )
-    counts = (
-        restorer.restored_count,
-        restorer.already_existing_count,
-        restorer.expired_count,
-        foreign,
+
+
+def _should_replace(options: argparse.Namespace, description: str) -> bool:
+    """Return whether to overwrite existing data. Raise AdminError if the user didn't choose."""
+    if not (options.replace or options.skip_existing):
+        raise _already_exists_error(description)
+    return bool(options.replace)
+
+
+def _already_exists_error(description: str) -> AdminError:
+    return AdminError(
+        f"the cluster already has {description}",
+        "use --replace to overwrite existing data, or --skip-existing to keep it",
     )
-    return CommandResult.ok(_json_fields(source, options, counts, commands))
 
 
-def _json_fields(
-    source: str, options: argparse.Namespace, counts: Sequence[int], commands: Sequence[str]
-) -> dict[str, Json]:
-    numbers = dict(zip(("keys", "skipped", "expired", "foreign"), counts, strict=True))
-    return {"backup": source, "dry_run": options.dry_run, **numbers, "commands": commands}
+def _show_outcome(outcome: _Outcome, screen: CommandOutput, *, is_dry_run: bool) -> None:
+    keys = outcome.keys
+    verb = "would be restored" if is_dry_run else "restored"
+    screen.print_result(f"{format_count(keys.restored, 'key')} {verb}", "green")
+    if keys.already_existing or keys.expired:
+        screen.print_result(f"{keys.already_existing} already existed, {keys.expired} had expired")
+    if unowned := outcome.unowned_key_count:
+        screen.print_result(
+            f"{unowned} skipped because they were in slots that their nodes did not own"
+        )
+
+
+def _json_fields(source: str, options: argparse.Namespace, outcome: _Outcome) -> dict[str, Json]:
+    return {
+        "backup": source,
+        "dry_run": options.dry_run,
+        "keys": outcome.keys.restored,
+        "skipped": outcome.keys.already_existing,
+        "expired": outcome.keys.expired,
+        "foreign": outcome.unowned_key_count,
+        "commands": outcome.commands,
+    }
 
 
 def _is_awaiting_restore(cluster: Cluster) -> bool:
@@ -288,83 +345,44 @@ def _snapshots_from_manifest(nodes: Path) -> list[RdbFile]:
     return snapshots
 
 
-class _Restorer:
-    """Restores keys in three passes over the files: check, load and verify."""
+class _OwnerConnections:
+    """A connection to each database of each slot owner, which is opened on first use."""
 
-    def __init__(
-        self,
-        owners: Sequence[Member],
-        snapshots: Sequence[RdbFile],
-        connections: ExitStack,
-        options: argparse.Namespace,
-        screen: CommandOutput,
-        *,
-        is_awaited: bool,
-    ) -> None:
-        self._primaries = owners
-        self._is_cluster_awaiting_restore = is_awaited
-        self._owner_by_slot = {slot: node for node in owners for slot in node.nodes_line.slots}
-        self._snapshots = snapshots
-        self._exit_stack = connections
+    def __init__(self, owners: Sequence[Member], *, is_awaited: bool) -> None:
+        """`is_awaited` means that the cluster rejects other clients until the restore has ended."""
+        self.owner_by_slot = {slot: node for node in owners for slot in node.nodes_line.slots}
+        self._owners = owners
+        self._is_awaited = is_awaited
         self._connections: dict[tuple[Member, int], Connection] = {}
-        self._options = options
-        self._screen = screen
-        self._supported_value_types: set[object] = set()
-        self.total_bytes = sum(snapshot.path.stat().st_size for snapshot in snapshots)
-        self.restored_count = 0
-        self.already_existing_count = 0
-        self.expired_count = 0
 
-    def primary_connections(self, database: int) -> list[Connection]:
-        return [self._connection(node, database) for node in self._primaries]
+    def close(self) -> None:
+        close_all(self._connections.values())
 
-    def should_replace(self, description: str) -> bool:
-        """Return whether to overwrite existing data. Raise AdminError if the user didn't choose."""
-        if not (self._options.replace or self._options.skip_existing):
+    def to_all_owners(self, database: int) -> list[Connection]:
+        return [self.to_owner(node, database) for node in self._owners]
+
+    def to_owner(self, node: Member, database: int) -> Connection:
+        if (node, database) in self._connections:
+            return self._connections[node, database]
+        access = node.connection.connection_options
+        connection = Connection(node.nodes_line.address, access, database)
+        self._connections[node, database] = connection
+        try:
+            connection.call("PING")
+        except ReplyError as failure:
             raise AdminError(
-                f"the cluster already has {description}",
-                "use --replace to overwrite existing data, or --skip-existing to keep it",
-            )
-        return bool(self._options.replace)
+                f"the backup needs database {database}, but {failure.text}",
+                f"start the nodes with 'cluster-databases {database + 1}' or more",
+            ) from None
+        # A key may be larger than `maxmemory-clients`, which would get this client evicted. Ignore
+        # the reply: if the user isn't allowed to run this command, smaller keys can still be
+        # restored.
+        connection.call_pipeline([("CLIENT", "NO-EVICT", "ON")])
+        if self._is_awaited:
+            connection.call("CLUSTER", "RESTORE", "BEGIN")
+        return connection
 
-    def check_restorable(self) -> None:
-        """Raise AdminError if anything can't be restored, without modifying the cluster."""
-        for connection, keys in self._batches("checking"):
-            for key in keys:
-                self._check_type_supported(connection, key)
-            existing = (
-                [] if self._options.replace else _filter_by_existence(connection, keys, exists=True)
-            )
-            if existing:
-                self.should_replace(quote_bytes(existing[0].name))
-            self.already_existing_count += len(existing)
-            self.restored_count += len(keys) - len(existing)
-        modules = {name for snapshot in self._snapshots for name in snapshot.modules_with_aux_data}
-        if modules and not self._options.skip_module_data:
-            raise AdminError(
-                f"the data of these modules cannot be restored: {', '.join(sorted(modules))}",
-                "use --skip-module-data to restore the rest",
-            )
-
-    def restore_keys(self) -> None:
-        self.restored_count = 0
-        self.already_existing_count = 0
-        for connection, keys in self._batches("restoring"):
-            commands = [self._restore_command(key) for key in keys]
-            for key, reply in zip(keys, connection.call_pipeline(commands), strict=True):
-                if not isinstance(reply, hiredis.ReplyError):
-                    self.restored_count += 1
-                elif str(reply).startswith("BUSYKEY") and self._options.skip_existing:
-                    self.already_existing_count += 1
-                else:
-                    refusal = connection.reply_error(["RESTORE"], reply)
-                    raise AdminError(
-                        f"the restore is incomplete at {quote_bytes(key.name)}: {refusal.text}",
-                        "fix the cause, then run the restore again with --skip-existing or "
-                        "--replace",
-                    )
-
-    def wait_for_replication(self, cluster: Cluster) -> None:
+    def wait_for_replication(self, cluster: Cluster, screen: CommandOutput) -> None:
         """Wait until the keys would survive a failover or a restart."""
         for (node, _), connection in self._connections.items():
             replica_count = sum(each.is_reachable for each in cluster.replicas_of(node))
@@ -377,61 +395,100 @@ class _Restorer:
                 ),
                 "the restored keys are replicated and saved",
                 _REPLICATION_TIMEOUT_S,
-                self._screen,
+                screen,
                 "restore again with --replace, once this passes: "
                 f"{cluster.hint_command_line('check')}",
             )
 
+
+@frozen
+class _Batch:
+    """Keys that belong to the same node and database."""
+
+    connection: Connection
+    unexpired_keys: list[RdbKey]
+    expired_count: int
+
+
+class _KeyRestorer:
+    """Restores keys in three passes over the files: check, restore and verify."""
+
+    def __init__(
+        self,
+        connections: _OwnerConnections,
+        snapshots: Sequence[RdbFile],
+        options: argparse.Namespace,
+        screen: CommandOutput,
+    ) -> None:
+        self._connections = connections
+        self._snapshots = snapshots
+        self._options = options
+        self._screen = screen
+        self._supported_value_types: set[object] = set()
+        self.total_bytes = sum(snapshot.path.stat().st_size for snapshot in snapshots)
+
+    def check_keys(self) -> _KeyCounts:
+        """Return the expected counts, or raise AdminError, without modifying the cluster."""
+        counts = _KeyCounts()
+        for batch in self._batches("checking"):
+            keys = batch.unexpired_keys
+            for key in keys:
+                self._check_type_supported(batch.connection, key)
+            existing = []
+            if not self._options.replace:
+                existing = _filter_by_existence(batch.connection, keys, exists=True)
+            if existing and not self._options.skip_existing:
+                raise _already_exists_error(quote_bytes(existing[0].name))
+            counts.restored += len(keys) - len(existing)
+            counts.already_existing += len(existing)
+            counts.expired += batch.expired_count
+        return counts
+
+    def restore_keys(self) -> _KeyCounts:
+        counts = _KeyCounts()
+        for batch in self._batches("restoring"):
+            keys = batch.unexpired_keys
+            counts.expired += batch.expired_count
+            replies = batch.connection.call_pipeline([self._restore_command(key) for key in keys])
+            for key, reply in zip(keys, replies, strict=True):
+                if not isinstance(reply, hiredis.ReplyError):
+                    counts.restored += 1
+                elif str(reply).startswith("BUSYKEY") and self._options.skip_existing:
+                    counts.already_existing += 1
+                else:
+                    refusal = batch.connection.reply_error(["RESTORE"], reply)
+                    raise AdminError(
+                        f"the restore is incomplete at {quote_bytes(key.name)}: {refusal.text}",
+                        "fix the cause, then run the restore again with --skip-existing or "
+                        "--replace",
+                    )
+        return counts
+
     def verify_keys_exist(self) -> None:
         """Check that every key exists, because a full node may evict keys it has just accepted."""
-        expired = self.expired_count
         missing = 0
-        for connection, keys in self._batches("verifying"):
-            absent = _filter_by_existence(connection, keys, exists=False)
-            now_ms = _node_time_ms(connection)
+        for batch in self._batches("verifying"):
+            absent = _filter_by_existence(batch.connection, batch.unexpired_keys, exists=False)
+            now_ms = _node_time_ms(batch.connection)
             missing += sum(not key.has_expired(now_ms) for key in absent)
-        self.expired_count = expired
         if missing:
             raise AdminError(
                 f"{format_count(missing, 'key')} missing after the restore: evicted or deleted",
                 "raise maxmemory or add nodes, then run the restore again with --skip-existing",
             )
 
-    def _batches(self, label: str) -> Iterator[tuple[Connection, list[RdbKey]]]:
-        """Yield batches of unexpired keys, each with a connection to their node and database."""
-        self.expired_count = 0
+    def _batches(self, label: str) -> Iterator[_Batch]:
+        """Read all files again, and show the progress under this label."""
         with self._screen.progress_bar(label, self.total_bytes) as advance:
             for keys in (keys for each in self._snapshots for keys in each.keys(advance)):
                 groups = defaultdict[tuple[Member, int], list[RdbKey]](list)
                 for key in keys:
-                    groups[self._owner_by_slot[key.slot], key.database].append(key)
-                for node_and_database, group in groups.items():
-                    connection = self._connection(*node_and_database)
+                    groups[self._connections.owner_by_slot[key.slot], key.database].append(key)
+                for (node, database), group in groups.items():
+                    connection = self._connections.to_owner(node, database)
                     now_ms = _node_time_ms(connection)
                     unexpired = [key for key in group if not key.has_expired(now_ms)]
-                    self.expired_count += len(group) - len(unexpired)
-                    yield connection, unexpired
-
-    def _connection(self, node: Member, database: int) -> Connection:
-        if (node, database) not in self._connections:
-            connection = Connection(
-                node.nodes_line.address, node.connection.connection_options, database
-            )
-            try:
-                self._exit_stack.enter_context(connection).call("PING")
-            except ReplyError as failure:
-                raise AdminError(
-                    f"the backup needs database {database}, but {failure.text}",
-                    f"start the nodes with 'cluster-databases {database + 1}' or more",
-                ) from None
-            # A key may be larger than `maxmemory-clients`, which would get this client evicted.
-            # Ignore the reply: if the user isn't allowed to run this command, smaller keys can
-            # still be restored.
-            connection.call_pipeline([("CLIENT", "NO-EVICT", "ON")])
-            if self._is_cluster_awaiting_restore:
-                connection.call("CLUSTER", "RESTORE", "BEGIN")
-            self._connections[node, database] = connection
-        return self._connections[node, database]
+                    yield _Batch(connection, unexpired, expired_count=len(group) - len(unexpired))
 
     def _check_type_supported(self, connection: Connection, key: RdbKey) -> None:
         """Check that the node can parse this kind of value, once per kind.
