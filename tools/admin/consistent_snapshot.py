@@ -15,9 +15,13 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
 from typing import Final
 
+from attrs import frozen
+
 from ...slots.hashing import SLOT_COUNT
+from ...slots.slotset import SlotSet
 from ..common.interrupts import INTERRUPT_CHECK_S
 from .connection import Connection
 from .failures import AdminError, UnreachableError
@@ -175,6 +179,43 @@ def run_concurrently[T](
     return [future.result() for future in futures]
 
 
+@frozen
+class _OwnerFingerprint:
+    """Values that change if keys move into or out of a primary."""
+
+    slots: SlotSet
+    #: A primary that regains a slot or its role gets a new epoch.
+    config_epoch: int
+    run_id: str | None
+    #: An aborted migration doesn't change any epoch, but its keys are moved back with
+    #: RESTORE-ASKING, which shows up in the command statistics.
+    restore_asking_stats: str | None
+
+
+#: The fingerprint of each slot owner, by node ID.
+_Fingerprints = Mapping[str, _OwnerFingerprint]
+
+
+def _read_fingerprints(owners: Sequence[Member]) -> _Fingerprints:
+    return {
+        node.node_id: _OwnerFingerprint(
+            slots=node.nodes_line.slots,
+            config_epoch=node.nodes_line.config_epoch,
+            run_id=node.connection.info("server").get("run_id"),
+            restore_asking_stats=node.connection.info("commandstats").get("cmdstat_restore-asking"),
+        )
+        for node in owners
+    }
+
+
+@frozen
+class _Attempt:
+    """The snapshots to start, and the state of the cluster that must still hold afterward."""
+
+    fingerprints: _Fingerprints
+    transfers: Sequence[SnapshotTransfer]
+
+
 class SnapshotCoordinator:
     """Starts a snapshot on every shard at a point in time when no slots are migrating."""
 
@@ -185,78 +226,66 @@ class SnapshotCoordinator:
         self._screen = screen
         self._from_replicas = from_replicas
         self._timeout_s = timeout_s
-        self._transfers: list[SnapshotTransfer] = []
-        self._migration_fingerprints: Mapping[str, object] = {}
         #: How long writes were paused in each attempt.
         self.pause_durations_s: list[float] = []
 
     @contextmanager
-    def start_snapshots(self, max_pause_s: float) -> Iterator[list[SnapshotTransfer]]:
+    def start_snapshots(self, max_pause_s: float) -> Iterator[Sequence[SnapshotTransfer]]:
         """Start the snapshots and yield their transfers. Raise AdminError if all attempts fail."""
-        while True:
-            fix = self.cluster.hint_command_line("fix")
-            hint = f"raise --timeout, or finish interrupted slot migrations: {fix}"
-            condition = "the cluster is ready for a backup"
-            wait_while_pending(
-                self._not_ready_reason, condition, self._timeout_s, self._screen, hint
-            )
+        last_fingerprints: _Fingerprints = {}
+        for attempt_number in count(1):
+            attempt = self._wait_until_ready(last_fingerprints)
             with ExitStack() as connections:
-                for transfer in self._transfers:
+                for transfer in attempt.transfers:
                     connections.enter_context(transfer.connection)
                 try:
-                    self._try_start_snapshots(max_pause_s)
+                    self._try_start_snapshots(attempt, max_pause_s)
                 except ClusterUnstableError as failure:
-                    if len(self.pause_durations_s) == _ATTEMPTS_MAX:
+                    if attempt_number == _ATTEMPTS_MAX:
                         text = f"{_ATTEMPTS_MAX} attempts failed; last error: {failure.text}"
                         raise AdminError(text, failure.hint) from None
                     self._screen.print_progress(f"trying again: {failure.text}")
                 else:
-                    yield self._transfers
+                    yield attempt.transfers
                     return
+            last_fingerprints = attempt.fingerprints
             time.sleep(_RETRY_DELAY_S)
 
-    def _not_ready_reason(self) -> str:
-        """Return the reason why the cluster isn't ready for a pause, or "" if it is ready.
+    def _wait_until_ready(self, fingerprints: _Fingerprints) -> _Attempt:
+        """Wait until the cluster is ready for a pause, given the result of any earlier poll.
 
         Migrations tend to come in batches, so two consecutive polls must return the same state.
         """
-        earlier = self._migration_fingerprints
-        self._migration_fingerprints = {}
-        try:
-            owners, self._migration_fingerprints = self._read_owners_and_fingerprints()
-        except ClusterUnstableError as failure:
-            return failure.text
-        self._transfers = [
-            SnapshotTransfer(node, self._choose_source(node), self._timeout_s) for node in owners
-        ]
-        for transfer in self._transfers:
-            saving = transfer.source.connection.info("persistence")
-            if "1" in (saving["rdb_bgsave_in_progress"], saving["aof_rewrite_in_progress"]):
-                return f"{transfer.source.name} is busy with another snapshot"
-        return (
-            ""
-            if self._migration_fingerprints == earlier
-            else "slots or primaries have just changed"
-        )
+        transfers: list[SnapshotTransfer] = []
 
-    def _read_owners_and_fingerprints(self) -> tuple[list[Member], Mapping[str, object]]:
-        """Return the slot owners, and a fingerprint of each that changes if keys move in or out.
+        def poll() -> str:
+            nonlocal fingerprints, transfers
+            earlier = fingerprints
+            fingerprints = {}  # A poll that fails matches no other.
+            try:
+                owners = self._refresh_owners()
+            except ClusterUnstableError as failure:
+                return failure.text
+            fingerprints = _read_fingerprints(owners)
+            transfers = [
+                SnapshotTransfer(node, self._choose_source(node), self._timeout_s)
+                for node in owners
+            ]
+            for transfer in transfers:
+                saving = transfer.source.connection.info("persistence")
+                if "1" in (saving["rdb_bgsave_in_progress"], saving["aof_rewrite_in_progress"]):
+                    return f"{transfer.source.name} is busy with another snapshot"
+            return "" if fingerprints == earlier else "slots or primaries have just changed"
 
-        A primary that regains a slot or its role gets a new epoch. An aborted migration doesn't
-        change any epoch, but its keys are moved back with RESTORE-ASKING, which shows up in the
-        command statistics.
-        """
+        fix = self.cluster.hint_command_line("fix")
+        hint = f"raise --timeout, or finish interrupted slot migrations: {fix}"
+        condition = "the cluster is ready for a backup"
+        wait_while_pending(poll, condition, self._timeout_s, self._screen, hint)
+        return _Attempt(fingerprints, transfers)
+
+    def _refresh_owners(self) -> list[Member]:
         self.cluster.refresh()
-        owners = require_stable_slot_owners(self.cluster, "for the backup")
-        return owners, {
-            node.node_id: (
-                node.nodes_line.slots,
-                node.nodes_line.config_epoch,
-                node.connection.info("server").get("run_id"),
-                node.connection.info("commandstats").get("cmdstat_restore-asking"),
-            )
-            for node in owners
-        }
+        return require_stable_slot_owners(self.cluster, "for the backup")
 
     def _choose_source(self, primary: Member) -> Member:
         for node in self.cluster.replicas_of(primary) if self._from_replicas else []:
@@ -265,8 +294,8 @@ class SnapshotCoordinator:
                 return node
         return primary
 
-    def _try_start_snapshots(self, limit_s: float) -> None:
-        transfers = self._transfers
+    def _try_start_snapshots(self, attempt: _Attempt, limit_s: float) -> None:
+        transfers = attempt.transfers
         run_concurrently(transfers, SnapshotTransfer.connect_to_source)
         started_s = time.monotonic()
 
@@ -288,7 +317,7 @@ class SnapshotCoordinator:
         finally:
             run_concurrently(transfers, SnapshotTransfer.resume_writes)
             self.pause_durations_s.append(min(time.monotonic() - started_s, limit_s))
-        if self._read_owners_and_fingerprints()[1] != self._migration_fingerprints:
+        if _read_fingerprints(self._refresh_owners()) != attempt.fingerprints:
             raise ClusterUnstableError(
                 "slots have moved, or there was a failover or a restart",
                 "run the backup again when the cluster is stable",
