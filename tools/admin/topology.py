@@ -7,7 +7,7 @@ is unreachable.
 
 from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from attrs import define, evolve, field
 
@@ -29,8 +29,18 @@ _UNUSABLE_NODE_FLAGS: Final = frozenset({"noaddr", "handshake"})
 #: The maximum length of slot lists in messages.
 _MAX_SLOT_TEXT_LENGTH: Final = 60
 
-#: For each member: its ID, its primary, and its slots.
-TopologySignature = tuple[tuple[str, str | None, str], ...]
+
+class ListedRole(NamedTuple):
+    """A member's role, as one node lists it."""
+
+    node_id: str
+    #: None for a primary.
+    primary_id: str | None
+    slot_ranges: str
+
+
+#: One node's view of all members, ordered by ID.
+TopologySignature = tuple[ListedRole, ...]
 
 
 @define(eq=False)
@@ -69,7 +79,9 @@ class Member:
     def topology_signature(self, dead_ids: Container[str]) -> TopologySignature:
         """Return the state that all nodes must agree on: members, roles and slots."""
         return tuple(
-            (line.node_id, line.primary_id if line.is_replica else None, line.slots.text())
+            ListedRole(
+                line.node_id, line.primary_id if line.is_replica else None, line.slots.text()
+            )
             for line in sorted(self.cluster_view_by_node_id.values(), key=lambda line: line.node_id)
             if not line.flags & _UNUSABLE_NODE_FLAGS
             and (line.slots or line.node_id not in dead_ids)
@@ -346,41 +358,53 @@ class Cluster(AbstractContextManager["Cluster"]):
 
     def describe_disagreement(self) -> str:
         """Describe how the reachable members disagree, or return "" if they agree."""
-        shapes: dict[TopologySignature, list[str]] = {}
         # Nodes don't gossip about a dead node without slots, so a new member never lists it.
         dead = {node.node_id for node in self.nodes if not node.is_reachable}
         dead |= {node.node_id for node in self.unlisted_members if node.nodes_line.failure_flag}
         signatures = {node.name: node.topology_signature(dead) for node in self.reachable_nodes}
-        # Neither can a new member complete a handshake with a dead node that has slots.
-        unmet = set[str]().union(*(dead - {n[0] for n in each} for each in signatures.values()))
+        # Neither can a new member complete a handshake with a dead node that has slots. So only
+        # compare the dead nodes that all members list.
+        ignored: set[str] = set()
+        for signature in signatures.values():
+            ignored |= dead - {role.node_id for role in signature}
+        names_by_view: dict[TopologySignature, list[str]] = {}
         for name, signature in signatures.items():
-            shapes.setdefault(tuple(n for n in signature if n[0] not in unmet), []).append(name)
-        if len(shapes) < 2:
+            view = tuple(role for role in signature if role.node_id not in ignored)
+            names_by_view.setdefault(view, []).append(name)
+        if len(names_by_view) < 2:
             return ""
-        (odd, few), *_, (usual, many) = sorted(shapes.items(), key=lambda pair: len(pair[1]))
-        # Pick one member that the two views describe differently, or that only one of them lists.
-        differing = sorted({entry[0] for entry in set(odd) ^ set(usual)})[0]
-        theirs, ours = (next((e for e in each if e[0] == differing), None) for each in (odd, usual))
-        names = {node.node_id: node.name for node in self.nodes}
-        subject = names.get(differing, differing[:8])
-        return (
-            f"{', '.join(few)} {_describe_node_view(subject, theirs, names)}, "
-            f"but {many[0]} {_describe_node_view(subject, ours, names)}"
+        return _describe_rarest_view(
+            names_by_view, {node.node_id: node.name for node in self.nodes}
         )
 
 
-def _describe_node_view(
-    subject: str, entry: tuple[str, str | None, str] | None, names: Mapping[str, str]
+def _describe_rarest_view(
+    names_by_view: Mapping[TopologySignature, Sequence[str]], name_by_id: Mapping[str, str]
 ) -> str:
-    """Describe how a node sees another one."""
-    if entry is None:
+    """Describe one difference between the rarest view and the most common one."""
+    rarest, *_, usual = sorted(names_by_view, key=lambda view: len(names_by_view[view]))
+    # Pick one member that the two views describe differently, or that only one of them lists.
+    node_id = min(role.node_id for role in set(rarest) ^ set(usual))
+    return (
+        f"{', '.join(names_by_view[rarest])} {_describe_role_in(rarest, node_id, name_by_id)}, "
+        f"but {names_by_view[usual][0]} {_describe_role_in(usual, node_id, name_by_id)}"
+    )
+
+
+def _describe_role_in(view: TopologySignature, node_id: str, name_by_id: Mapping[str, str]) -> str:
+    subject = name_by_id.get(node_id, node_id[:8])
+    role = next((role for role in view if role.node_id == node_id), None)
+    if role is None:
         return f"does not know {subject}"
-    _, primary_id, slots = entry
-    if primary_id is not None:
-        return f"sees {subject} as a replica of {names.get(primary_id, primary_id[:8])}"
-    if len(slots) > _MAX_SLOT_TEXT_LENGTH:
-        slots = slots[:_MAX_SLOT_TEXT_LENGTH] + "..."
-    return f"sees {subject} as a primary with {(slots and 'slots ' + slots) or 'no slots'}"
+    if role.primary_id is not None:
+        primary = name_by_id.get(role.primary_id, role.primary_id[:8])
+        return f"sees {subject} as a replica of {primary}"
+    ranges = role.slot_ranges
+    if not ranges:
+        return f"sees {subject} as a primary with no slots"
+    if len(ranges) > _MAX_SLOT_TEXT_LENGTH:
+        ranges = ranges[:_MAX_SLOT_TEXT_LENGTH] + "..."
+    return f"sees {subject} as a primary with slots {ranges}"
 
 
 def require_reachable(nodes: Iterable[Member], purpose: str) -> None:

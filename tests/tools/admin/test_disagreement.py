@@ -12,14 +12,17 @@ from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.admin.screen import CommandOutput
 from clustrio.tools.admin.slot_announcements import make_owner_reannouncer
-from clustrio.tools.admin.topology import Cluster, TopologySignature
+from clustrio.tools.admin.topology import Cluster, ListedRole, TopologySignature
 from clustrio.tools.admin.waiting import wait_for_agreement
 
 from ...support.admin_commands import new_cluster
 
 PRIMARY_ID = "a" * 40
 REPLICA_ID = "b" * 40
-MAJORITY_VIEW: TopologySignature = ((PRIMARY_ID, None, "0-99"), (REPLICA_ID, PRIMARY_ID, ""))
+MAJORITY_VIEW: TopologySignature = (
+    ListedRole(PRIMARY_ID, None, "0-99"),
+    ListedRole(REPLICA_ID, PRIMARY_ID, ""),
+)
 
 
 def fake_node_with_view(name: str, shape: TopologySignature) -> SimpleNamespace:
@@ -44,12 +47,12 @@ def disagreement_message(minority_view: TopologySignature) -> str:
     ("odd", "what"),
     [
         (
-            ((PRIMARY_ID, None, "0-98"), MAJORITY_VIEW[1]),
+            (ListedRole(PRIMARY_ID, None, "0-98"), MAJORITY_VIEW[1]),
             "sees one as a primary with slots 0-98, but one sees one as a primary with slots 0-99",
         ),
         ((MAJORITY_VIEW[0],), "does not know two, but one sees two as a replica of one"),
         (
-            (MAJORITY_VIEW[0], (REPLICA_ID, None, "")),
+            (MAJORITY_VIEW[0], ListedRole(REPLICA_ID, None, "")),
             "sees two as a primary with no slots, but one sees two as a replica of one",
         ),
     ],
