@@ -185,21 +185,25 @@ def find_problems(
 
     `shards` lists the durable shards. `probed` is the result of `find_unserved_slots`, if known.
     """
-    found = [_no_majority_problem(cluster, shard) for shard in shards if shard.lease_holder is None]
-    durable = {name for shard in shards for name in shard.nodes}
-    lost = [node for node in cluster.active_primaries if not node.is_reachable]
-    has_majority = bool(shards) or not lost or read_layout(cluster).has_majority()
-    if not has_majority:
-        text = "half or more of the voting nodes are unreachable, so no replica can be elected"
-        hint = join_hint_lines(*map(cluster.lost_primary_hint, lost))
-        found.append(Problem("no-majority", text, tuple(node.name for node in lost), hint=hint))
-    found += [
-        _unreachable_node_problem(cluster, node, durable, has_majority=has_majority)
-        for node in cluster.nodes
-        if node.query_error is not None
-    ]
+    leaderless_shards = [shard for shard in shards if shard.lease_holder is None]
+    found = [_no_majority_problem(cluster, shard) for shard in leaderless_shards]
+    found += _unreachable_node_problems(cluster, shards)
     found += [_non_member_replica_problem(name) for shard in shards for name in shard.non_members]
     found += [each for each in find_delayed_migrations(cluster) if each.slots]
+    found += _slot_ownership_problems(cluster)
+    for node in cluster.reachable_nodes:
+        found += _open_slot_problems(node)
+    found += _disk_error_problems(cluster)
+    found += _disagreement_problems(cluster)
+    found += _health_problems(cluster, has_leaderless_shard=bool(leaderless_shards))
+    found += _orphaned_replica_problems(cluster)
+    # Failing requests are only a symptom, so report them if nothing else explains them.
+    return found or _unserved_slot_problems(*probed or find_unserved_slots(cluster))
+
+
+def _slot_ownership_problems(cluster: Cluster) -> list[Problem]:
+    """Find slots that have no owner, or more than one."""
+    found = []
     uncovered = cluster.uncovered_slots()
     if is_single_empty_node(cluster):
         text = f"{cluster.nodes[0].name} is not in a cluster yet: it has no slots and no peers"
@@ -211,21 +215,13 @@ def find_problems(
             f"{len(uncovered)} of {SLOT_COUNT} slots have no owner: {format_slot_ranges(uncovered)}"
         )
         found.append(Problem("uncovered", text, slots=uncovered))
-    disputed = _slots_with_multiple_owners(cluster)
-    if disputed:
+    if disputed := _slots_with_multiple_owners(cluster):
         owners = [node.name for node in cluster.primaries if node.nodes_line.slots & disputed]
         text = (
             f"slots with more than one owner: {format_slot_ranges(disputed)} ({', '.join(owners)})"
         )
         found.append(Problem("disputed", text, tuple(owners), disputed))
-    for node in cluster.reachable_nodes:
-        found += _open_slot_problems(node)
-    found += _disk_error_problems(cluster)
-    found += _disagreement_problems(cluster)
-    found += _health_problems(
-        cluster, is_explained=any(shard.lease_holder is None for shard in shards)
-    )
-    return found or _unserved_slot_problems(*probed or find_unserved_slots(cluster))
+    return found
 
 
 def _unserved_slot_problems(slots: SlotSet, errors: dict[str, str]) -> list[Problem]:
@@ -336,74 +332,96 @@ def _non_member_replica_problem(name: str) -> Problem:
     return Problem("not-a-member", text, (name,), hint=hint)
 
 
-def _unreachable_node_problem(
-    cluster: Cluster, node: Member, durable: Collection[str], *, has_majority: bool
-) -> Problem:
-    """Describe an unreachable node, when it was last seen, and the effect on its slots."""
-    assert node.query_error is not None
+def _unreachable_node_problems(cluster: Cluster, shards: Sequence[DurableShard]) -> list[Problem]:
+    """Describe each unreachable node, when it was last seen, and the effect on its slots."""
+    found = []
+    lost = [node for node in cluster.active_primaries if not node.is_reachable]
+    # A durable shard has its own majority, which is checked separately.
+    has_majority = bool(shards) or not lost or read_layout(cluster).has_majority()
+    if not has_majority:
+        text = "half or more of the voting nodes are unreachable, so no replica can be elected"
+        hint = join_hint_lines(*map(cluster.lost_primary_hint, lost))
+        found.append(Problem("no-majority", text, tuple(node.name for node in lost), hint=hint))
+    durable_names = {name for shard in shards for name in shard.nodes}
+    for node in cluster.nodes:
+        if node.query_error is None:
+            continue
+        if node.is_primary and node.nodes_line.slots:
+            effect, hint = _assess_lost_owner(cluster, node, durable_names, can_elect=has_majority)
+        else:
+            effect = _describe_node_without_slots(cluster, node)
+            hint = _restart_or_remove_hint(cluster, node)
+        text = f"{node.query_error.text}{_format_last_seen(cluster, node)}. {effect}"
+        found.append(Problem("unreachable", text, (node.name,), hint=hint))
+    return found
+
+
+def _format_last_seen(cluster: Cluster, node: Member) -> str:
     lines = (each.cluster_view_by_node_id.get(node.node_id) for each in cluster.reachable_nodes)
     last_seen_ms = max((line.pong_received_ms for line in lines if line is not None), default=0)
-    text = node.query_error.text
-    if last_seen_ms:
-        text += f" (last seen at {datetime.fromtimestamp(last_seen_ms / 1000):%H:%M:%S})"
-    hint = f"start {node.name} again"
-    # A replica refuses to forget its primary, and a self-managing cluster needs no help.
-    if not (node.nodes_line.slots or cluster.replicas_of(node) or is_self_managing(cluster)):
-        remove = cluster.hint_command_line("del-node", node.node_id[:8])
-        hint += f"; if it is permanently lost, remove it: {remove}"
+    if not last_seen_ms:
+        return ""
+    return f" (last seen at {datetime.fromtimestamp(last_seen_ms / 1000):%H:%M:%S})"
+
+
+def _describe_node_without_slots(cluster: Cluster, node: Member) -> str:
     if not node.is_primary:
         primary = cluster.primary_of(node)
-        of = "" if primary is None else f" of {primary.name}"
-        return Problem("unreachable", f"{text}. It is a replica{of}", (node.name,), hint=hint)
-    if not node.nodes_line.slots:
-        without_replica = [
-            each.name
-            for each in cluster.primaries
-            if each.nodes_line.slots and not any(r.is_reachable for r in cluster.replicas_of(each))
-        ]
-        text += ". It owns no slots"
-        text += (
-            f"; primaries left without a replica: {', '.join(without_replica)}"
-            if without_replica
-            else ""
-        )
-        return Problem("unreachable", text, (node.name,), hint=hint)
-    text += f". No node serves its {format_count(len(node.nodes_line.slots), 'slot')}"
-    reachable_replicas = [
-        replica.name for replica in cluster.replicas_of(node) if replica.is_reachable
+        return "It is a replica" if primary is None else f"It is a replica of {primary.name}"
+    without_replica = [
+        each.name
+        for each in cluster.primaries
+        if each.nodes_line.slots and not any(r.is_reachable for r in cluster.replicas_of(each))
     ]
-    if not reachable_replicas and not durable:
-        hint = cluster.lost_primary_hint(node)
-    elif wait := _describe_failover_wait(cluster, node):
-        text += f". {wait}"
-        hint = cluster.lost_primary_hint(node, can_elect=has_majority)
-    elif reachable_replicas and has_majority:
-        text += f" until {reachable_replicas[0]} has taken over"
-        # In a durable shard, a takeover can lose acknowledged writes.
-        if reachable_replicas[0] not in durable and any(
-            map(_may_fail_over, cluster.replicas_of(node))
-        ):
-            hint = (
-                "wait for the automatic failover; if it hasn't happened after "
-                f"cluster-node-timeout, read the log of {reachable_replicas[0]}, or {hint}"
-            )
-        elif reachable_replicas[0] not in durable:
-            takeover = cluster.promotion_command_line(node, "--takeover")
-            hint += f"; if it is permanently lost and no replica is elected, run: {takeover}"
-    return Problem("unreachable", text, (node.name,), hint=hint)
+    if not without_replica:
+        return "It owns no slots"
+    return f"It owns no slots; primaries left without a replica: {', '.join(without_replica)}"
 
 
-def _describe_failover_wait(cluster: Cluster, primary: Member) -> str:
+def _restart_or_remove_hint(cluster: Cluster, node: Member) -> str:
+    restart = f"start {node.name} again"
+    # A replica refuses to forget its primary, and a self-managing cluster needs no help.
+    if node.nodes_line.slots or cluster.replicas_of(node) or is_self_managing(cluster):
+        return restart
+    remove = cluster.hint_command_line("del-node", node.node_id[:8])
+    return f"{restart}; if it is permanently lost, remove it: {remove}"
+
+
+def _assess_lost_owner(
+    cluster: Cluster, node: Member, durable_names: Collection[str], *, can_elect: bool
+) -> tuple[str, str]:
+    """Return the effect of an unreachable primary that owns slots, and a hint."""
+    outage = f"No node serves its {format_count(len(node.nodes_line.slots), 'slot')}"
+    restart = f"start {node.name} again"
+    replicas = [replica for replica in cluster.replicas_of(node) if replica.is_reachable]
+    if not replicas:
+        return outage, restart if durable_names else cluster.lost_primary_hint(node)
+    if wait := _describe_failover_wait(replicas):
+        return f"{outage}. {wait}", cluster.lost_primary_hint(node, can_elect=can_elect)
+    if not can_elect:
+        return outage, restart
+    successor = replicas[0].name
+    if successor in durable_names:
+        hint = restart  # In a durable shard, a takeover can lose acknowledged writes.
+    elif any(map(_may_fail_over, replicas)):
+        hint = (
+            "wait for the automatic failover; if it hasn't happened after "
+            f"cluster-node-timeout, read the log of {successor}, or {restart}"
+        )
+    else:
+        takeover = cluster.promotion_command_line(node, "--takeover")
+        hint = f"{restart}; if it is permanently lost and no replica is elected, run: {takeover}"
+    return f"{outage} until {successor} has taken over", hint
+
+
+def _describe_failover_wait(replicas: Sequence[Member]) -> str:
     """Describe why no replica is elected if they have all restarted, or else return ""."""
-    replicas = [node for node in cluster.replicas_of(primary) if node.is_reachable]
     samples = sample_all_nodes(replicas, "cluster").values()
     waits = [sample and sample.info.get("cluster_failover_wait") for sample in samples]
-    return f"Its replica {replicas[0].name} {waits[0]}" if waits and all(waits) else ""
+    return f"Its replica {replicas[0].name} {waits[0]}" if all(waits) else ""
 
 
 def _may_fail_over(replica: Member) -> bool:
-    if not replica.is_reachable:
-        return False
     try:
         (reply,) = replica.connection.call_pipeline(
             [("CONFIG", "GET", "cluster-replica-no-failover")]
@@ -414,11 +432,8 @@ def _may_fail_over(replica: Member) -> bool:
     return not (isinstance(reply, list | tuple) and b"yes" in reply)
 
 
-def _health_problems(cluster: Cluster, *, is_explained: bool) -> list[Problem]:
-    """Find failing nodes, nodes in cluster_state:fail, and orphaned replicas.
-
-    is_explained: Whether the reason why some nodes reject requests has already been reported.
-    """
+def _health_problems(cluster: Cluster, *, has_leaderless_shard: bool) -> list[Problem]:
+    """Find nodes that their peers suspect, and nodes in cluster_state:fail for no known reason."""
     found = []
     refusing = []
     for node in cluster.reachable_nodes:
@@ -442,12 +457,19 @@ def _health_problems(cluster: Cluster, *, is_explained: bool) -> list[Problem]:
             continue
         if "cluster_state:ok" not in state:
             refusing.append(node.name)
-    is_explained |= bool(cluster.uncovered_slots()) or any(
-        node.nodes_line.slots and not node.is_reachable for node in cluster.primaries
+    is_explained = (
+        has_leaderless_shard
+        or cluster.uncovered_slots()
+        or any(node.nodes_line.slots and not node.is_reachable for node in cluster.primaries)
     )
     if refusing and not is_explained:
         text = f"{format_count(len(refusing), 'node')} refuse requests (cluster_state:fail): "
         found.append(Problem("down", text + ", ".join(refusing), tuple(refusing)))
+    return found
+
+
+def _orphaned_replica_problems(cluster: Cluster) -> list[Problem]:
+    found = []
     for node in cluster.replicas:
         primary = cluster.primary_of(node)
         if primary is None or not primary.is_primary:
