@@ -15,7 +15,7 @@ Invariants:
 
 import math
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
@@ -124,10 +124,8 @@ class SlotMover:
         if self._can_migrate_atomically(source, target):
             for chunk in _slot_batches(slots):
                 self._migrate_atomically(source, target, SlotSet.of(chunk), advance)
-            return
-        for slot in slots:
-            self.move_slot(slot, source, target)
-            advance(1, f"slot {slot} to {target.name}")
+        else:
+            self._move_key_by_key(source, target, slots, advance)
 
     def _wait_for_release(self, source: Member, slots: SlotSet) -> None:
         """Wait for an earlier handover of the slots, which SETSLOT NODE would override."""
@@ -174,31 +172,32 @@ class SlotMover:
                 )
                 self._wait_for_job(source, target, job.name)
         remaining = slots & myself_line(read_cluster_nodes(source.connection)).slots
-        if remaining:
-            known = {job.name for job in read_migration_jobs(source.connection)}
-            ranges = [str(end) for pair in remaining.ranges() for end in pair]
-            args = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.node_id]
-            try:
-                source.connection.call(*args)
-            except ReplyError as failure:
-                if self.options.method == "atomic":
-                    raise
-                # The nodes may run different server implementations, so fall back to the method
-                # that all of them support.
-                self.screen.print_progress(f"  {failure.text}; moving key by key instead")
-                for slot in remaining:
-                    self.move_slot(slot, source, target)
-                    advance(1, f"slot {slot} to {target.name}")
-                self._record_atomic_migration(slots - remaining, target, advance)
-                return
-            started = [
-                job for job in read_migration_jobs(source.connection) if job.name not in known
-            ]
-            exports = [job for job in started if job.operation != "IMPORT"] or started
-            if exports:
-                self._wait_for_job(source, target, exports[0].name)
+        if remaining and not self._try_run_job(source, target, remaining):
+            self._move_key_by_key(source, target, remaining, advance)
+            self._record_atomic_migration(slots - remaining, target, advance)
+            return
         self._wait_for_ownership(target, slots)
         self._record_atomic_migration(slots, target, advance)
+
+    def _try_run_job(self, source: Member, target: Member, slots: SlotSet) -> bool:
+        """Start an atomic migration and wait for it. Return False to fall back to MIGRATE."""
+        known = {job.name for job in read_migration_jobs(source.connection)}
+        ranges = [str(end) for pair in slots.ranges() for end in pair]
+        args = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ranges, "NODE", target.node_id]
+        try:
+            source.connection.call(*args)
+        except ReplyError as failure:
+            if self.options.method == "atomic":
+                raise
+            # The nodes may run different server implementations, but all of them support MIGRATE.
+            self.screen.print_progress(f"  {failure.text}; moving key by key instead")
+            return False
+        # The reply doesn't name the job, so look for a new one.
+        started = [job for job in read_migration_jobs(source.connection) if job.name not in known]
+        exports = [job for job in started if job.operation != "IMPORT"] or started
+        if exports:
+            self._wait_for_job(source, target, exports[0].name)
+        return True
 
     def _record_atomic_migration(
         self, slots: SlotSet, target: Member, advance: ProgressCallback
@@ -240,6 +239,13 @@ class SlotMover:
             time.sleep(_POLL_INTERVAL_S)
 
     # --- key by key ---------------------------------------------------------------------------
+
+    def _move_key_by_key(
+        self, source: Member, target: Member, slots: Iterable[int], advance: ProgressCallback
+    ) -> None:
+        for slot in slots:
+            self.move_slot(slot, source, target)
+            advance(1, f"slot {slot} to {target.name}")
 
     def move_slot(self, slot: int, source: Member, target: Member) -> None:
         """Move one slot, resuming from whatever state an earlier attempt left it in."""
@@ -298,49 +304,58 @@ class SlotMover:
         self, slot: int, source: Member, target: Member, database: int
     ) -> int:
         connection = self._connection_for_migrate(source, database)
-        moved = 0
-        gone = 0
-        failures = 0
         deadline_s = time.monotonic() + self.options.timeout_s
-        while True:
-            reply = connection.call_list("CLUSTER", "GETKEYSINSLOT", slot, self.options.batch_size)
-            keys = [key for key in reply if isinstance(key, bytes)]
-            if not keys:
-                return moved
+        moved = 0
+        # These two count consecutive batches. The keys of a batch may expire before MIGRATE runs.
+        io_error_count = 0
+        vanished_batch_count = 0
+        while keys := self._next_keys_of_slot(connection, slot):
+            # After an I/O error, the target may already have our copy of the keys.
+            may_have_arrived = io_error_count > 0
             try:
-                # Use REPLACE when retrying, since the keys may have arrived despite the I/O error.
                 were_keys_found = self._send_migrate_command(
-                    connection, target, keys, should_replace=failures > 0
+                    connection, target, keys, should_replace=may_have_arrived
                 )
             except ReplyError as failure:
                 if "BUSYKEY" in failure.reply:
                     moved += self._move_one_by_one(source, target, keys, database)
                     continue
-                if any(error_code in failure.reply for error_code in _TRANSIENT_ERRORS):
-                    # These errors are transient on a node that has just joined or started.
+                if _is_transient(failure):
                     if time.monotonic() > deadline_s:
                         raise
+                elif failure.error_code != "IOERR":
+                    raise
+                elif io_error_count < _MAX_RETRIES:
+                    io_error_count += 1
                 else:
-                    failures += 1
-                    if failure.error_code != "IOERR":
-                        raise
-                    if failures > _MAX_RETRIES:
-                        raise AdminError(
-                            f"{source.name} can't send the keys of slot {slot} to {target.name}: "
-                            f"{failure.reply}",
-                            f"once {target.name} is back or has been replaced, finish the slot: "
-                            f"{self.cluster.hint_command_line('fix')}",
-                        ) from None
+                    raise self._cannot_send_error(slot, source, target, failure) from None
                 time.sleep(_POLL_INTERVAL_S)
                 continue
-            failures = 0
-            moved += len(keys) if were_keys_found else 0
-            gone = 0 if were_keys_found else gone + 1
-            if gone > _MAX_RETRIES:
+            io_error_count = 0
+            if were_keys_found:
+                moved += len(keys)
+                vanished_batch_count = 0
+            elif vanished_batch_count < _MAX_RETRIES:
+                vanished_batch_count += 1
+            else:
                 raise AdminError(
                     f"{source.name} lists keys of slot {slot} that it does not have",
                     "check the node's log, then try again",
                 )
+        return moved
+
+    def _next_keys_of_slot(self, connection: Connection, slot: int) -> list[bytes]:
+        reply = connection.call_list("CLUSTER", "GETKEYSINSLOT", slot, self.options.batch_size)
+        return [key for key in reply if isinstance(key, bytes)]
+
+    def _cannot_send_error(
+        self, slot: int, source: Member, target: Member, failure: ReplyError
+    ) -> AdminError:
+        return AdminError(
+            f"{source.name} can't send the keys of slot {slot} to {target.name}: {failure.reply}",
+            f"once {target.name} is back or has been replaced, finish the slot: "
+            f"{self.cluster.hint_command_line('fix')}",
+        )
 
     def _send_migrate_command(
         self, connection: Connection, target: Member, keys: Sequence[bytes], *, should_replace: bool
@@ -395,6 +410,11 @@ class SlotMover:
             )
             self._migrate_connections[node.node_id, database] = found
         return found
+
+
+def _is_transient(failure: ReplyError) -> bool:
+    """Return whether MIGRATE failed because either node has just joined or started."""
+    return any(error_code in failure.reply for error_code in _TRANSIENT_ERRORS)
 
 
 def non_empty_databases(connection: Connection) -> list[int]:
