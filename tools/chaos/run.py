@@ -4,17 +4,14 @@
 stopped afterwards, even on errors.
 """
 
-import heapq
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from functools import partial
-from itertools import count
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 import trio
-from attrs import evolve
+from attrs import evolve, frozen
 
 from ...node.cluster_client.nodes import parse_nodes
 from ...slots.address import Address
@@ -162,6 +159,27 @@ def _workload_slots(load: LoadGenerator) -> list[int]:
     return [key_slot(name.encode()) for name in names]
 
 
+@frozen
+class _Step:
+    at_s: float
+    action: Literal["start", "end"]
+    #: The position of the fault in the plan.
+    fault_index: int
+
+
+def _schedule_steps(plan: Plan) -> list[_Step]:
+    """Return the steps in order. A fault that lasts until the end of the load has no "end" step."""
+    starts = [_Step(fault.at_s, "start", index) for index, fault in enumerate(plan.faults)]
+    starts.sort(key=lambda step: step.at_s)
+    ends = []
+    for start in starts:
+        for_s = plan.faults[start.fault_index].for_s
+        if for_s is not None and start.at_s + for_s < plan.duration_s:
+            ends.append(_Step(start.at_s + for_s, "end", start.fault_index))
+    # The sort is stable, so a start precedes any end at the same time, including its own.
+    return sorted(starts + ends, key=lambda step: step.at_s)
+
+
 def _inject_faults(
     plan: Plan,
     fault_runner: FaultRunner,
@@ -170,36 +188,23 @@ def _inject_faults(
     on_fault_ended: Callable[[], None],
 ) -> None:
     """Start and end the faults on time, and wait for the end of the load."""
-    numbers = count()
-    due: list[tuple[float, int, str, Callable[[], Undo | None]]] = []
-
-    def at(moment_s: float, words: str, do: Callable[[], Undo | None]) -> None:
-        heapq.heappush(due, (moment_s, next(numbers), words, do))
-
-    for fault in plan.faults:
+    undo_by_active_fault: dict[int, Undo] = {}
+    for step in _schedule_steps(plan):
+        fault = plan.faults[step.fault_index]
         label = f"{fault.kind} {', '.join(fault.targets)}".strip()
-        at(fault.at_s, label, partial(fault_runner.start_fault, fault))
-    ends: dict[int, float] = {}
-    for number, fault in enumerate(plan.faults):
-        last_s = plan.duration_s if fault.for_s is None else fault.at_s + fault.for_s
-        ends[number] = min(last_s, plan.duration_s)
-    pending_undos: list[Undo] = []
-    while due:
-        moment_s, number, description, action = heapq.heappop(due)
-        _sleep_until(moment_s, recorder)
-        if description:
-            progress(f"{recorder.now_ms() / 1000:6.1f} s  {description}")
-        undo = action()
-        if undo is None:
-            on_fault_ended()
-            continue
-        if ends.get(number, plan.duration_s) < plan.duration_s:
-            ends_itself = plan.faults[number].kind in BACKGROUND_FAULTS
-            at(ends[number], "" if ends_itself else f"end of {description}", undo)
+        _sleep_until(step.at_s, recorder)
+        clock = f"{recorder.now_ms() / 1000:6.1f} s"
+        if step.action == "start":
+            progress(f"{clock}  {label}")
+            undo_by_active_fault[step.fault_index] = fault_runner.start_fault(fault)
         else:
-            pending_undos.append(undo)
+            if fault.kind not in BACKGROUND_FAULTS:  # These end when their work is done.
+                progress(f"{clock}  end of {label}")
+            undo = undo_by_active_fault.pop(step.fault_index)
+            undo()
+            on_fault_ended()
     _sleep_until(plan.duration_s, recorder)
-    for undo in pending_undos:
+    for undo in undo_by_active_fault.values():
         undo()
         on_fault_ended()
 
