@@ -38,8 +38,6 @@ from ..survival import read_location
 from ..topology import Cluster, read_cluster_nodes
 from ..waiting import wait_for_agreement, wait_while_pending
 
-#: With fewer primaries than this, the survivors of a failure don't form a majority.
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("address", nargs="+", metavar="HOST:PORT", help="the empty nodes")
