@@ -94,8 +94,8 @@ def _on_node_recovered(cluster: KnownCluster, report: _Report) -> list[Event]:
     if node is None:
         return []
     # If no suspicions were recorded, the node that reported the failure has to withdraw it.
-    accusers = node.suspected_by or {node.marked_failed_by}
-    if by not in accusers:
+    is_only_accuser = not node.suspected_by and by == node.marked_failed_by
+    if not (is_only_accuser or by in node.suspected_by):
         return []
     node.suspected_by.discard(by)
     if not node.suspected_by:
