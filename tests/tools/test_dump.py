@@ -126,3 +126,16 @@ def test_dump_tool_rejects_unknown_format_missing_file_and_bad_option(
     with pytest.raises(SystemExit) as caught:
         main(["dump", "--nonsense", str(path)])
     assert caught.value.code == 2
+
+
+def test_dump_fix_does_not_truncate_corrupt_snapshot_listed_last_in_manifest(
+    snapshot: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    base = snapshot.with_name("appendonly.aof.1.base.rdb")
+    data = snapshot.read_bytes()[:-1]
+    base.write_bytes(data)
+    manifest = snapshot.with_name("appendonly.aof.manifest")
+    manifest.write_bytes(b"file appendonly.aof.1.base.rdb seq 1 type b\n")
+    assert main(["dump", "--fix", str(manifest)]) == 1
+    assert "snapshot corrupt" in capsys.readouterr().out
+    assert base.read_bytes() == data
