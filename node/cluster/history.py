@@ -15,7 +15,7 @@ from ...slots.history import (
 )
 from ..dispatch.context import NodeContext
 from ..persistence.status import Persistence
-from ..persistence.stored_history import KEEP_LOADED_DATA_HINT, parse_history_record
+from ..persistence.stored_history import KEEP_LOADED_DATA_HINT, FileOrigin, parse_history_record
 from ..replication.state import Replication
 
 #: A restart doesn't change the config epoch, so this count orders the branches of one primary.
@@ -87,19 +87,13 @@ class ShardHistory:
         position = self._persistence.loaded_stream_position
         lineage.replace_history(loaded.record)
         # If Redis has continued this primary's AOF, it has also given the shard a new ID.
-        is_continued = loaded.command_bytes_after_record and self._has_keys_in(
-            self._state.myself.slot_mask
-        )
+        is_continued = loaded.has_extra_writes and self._has_keys_in(self._state.myself.slot_mask)
         if is_continued or (not loaded.has_stored_history and self._has_shard_keys()):
             lineage.assign_to_shard(self.shard_id())
         if self._is_unranked_replica():
             lineage.assign_to_shard("")
         has_unknown_keys = self._context.keyspace.key_count() and not lineage.history
-        if (
-            loaded.command_bytes_after_record
-            or has_unknown_keys
-            or self._persistence.has_skipped_items
-        ):
+        if loaded.has_extra_writes or has_unknown_keys or self._persistence.has_skipped_items:
             branch = branch_id_of(replication.new_replid())
             position = None
             # Without a position to count from, the size only reflects the time of the last rewrite.
@@ -145,9 +139,9 @@ class ShardHistory:
         """Return whether this primary's data can't be compared, but is presumably the newest."""
         config = self._context.config
         loaded = self._persistence.loaded_history_reader
-        is_continued = self._follows_other_server and loaded.command_bytes_after_record
+        is_continued = self._follows_other_server and loaded.has_extra_writes
         has_history = loaded.has_stored_history or loaded.record.lineage
-        if loaded.is_file_corrupt or (has_history and not is_continued):
+        if loaded.origin is FileOrigin.CORRUPT or (has_history and not is_continued):
             return False
         # A snapshot may be of any age, and so may Redis's files once this node has saved its own.
         is_snapshot = not config.appendonly or (

@@ -6,8 +6,8 @@ In a separate file, a history could survive a power failure that the data doesn'
 * An AOF has a line `#HISTORY:<shard ID>:<offset>:<lineage>` at the start of each file, and
   whenever the lineage changes. Each batch of commands is followed by `#WRITES:<offset>`.
 
-Commands after the last such line come from a torn write or from another server. They are loaded,
-and count as a write on a new branch, which no other copy can cover.
+Commands after the last such line are the *tail*, and come from a torn write or from another server.
+They are loaded, and count as *extra writes* on a new branch, which no other copy can cover.
 
 Every server selects a database before it appends to an AOF. A cluster node therefore writes
 `#CLUSTER` before a batch that starts with SELECT, which distinguishes its own torn writes.
@@ -15,7 +15,10 @@ Every server selects a database before it appends to an AOF. A cluster node ther
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from enum import Enum, auto
 from typing import Final, NamedTuple
+
+from attrs import define
 
 from ...slots.history import (
     NO_TERM,
@@ -53,6 +56,8 @@ _ANY_OFFSET_PATTERN: Final = re.compile(
 )
 #: The least number of bytes that the protocol adds to each argument of a command.
 _MIN_FRAMING_BYTES_PER_ARG: Final = 6
+#: Every write advances the replication offset by at least this much.
+_MIN_WRITE_BYTES: Final = 1
 
 
 class HistoryRecord(NamedTuple):
@@ -99,36 +104,80 @@ def _is_written_offset_line(line: bytes) -> bool:
     )
 
 
-class HistoryReader:
-    """Works out the history of the data that is being loaded from a snapshot or an AOF."""
+class FileOrigin(Enum):
+    """The servers that have written the loaded files, according to their fields and `#` lines."""
 
-    def __init__(self, *, is_file_corrupt: bool = False) -> None:
+    #: Only Redis or standalone servers, which store no history and name no shard.
+    OTHER_SERVER = auto()
+    CLUSTER_NODE = auto()
+    #: A standalone server has continued a cluster node's AOF, and recorded its own position there.
+    CLUSTER_NODE_THEN_STANDALONE = auto()
+    #: The AOF doesn't match its checksums, so none of its lines are trusted.
+    CORRUPT = auto()
+
+
+@define
+class _Tail:
+    """The part of the files that the record doesn't account for."""
+
+    #: The start of the encoded commands, or the `#CLUSTER` line before them.
+    first_bytes: bytes = b""
+    #: A lower bound for the size of the commands.
+    command_bytes: int = 0
+    #: Whether the data may have changed in a way that none of these commands shows.
+    has_unknown_write: bool = False
+
+    def add_command(self, args: list[bytes]) -> None:
+        """Add a command, or a `CommandRun`."""
+        if len(self.first_bytes) < _TAIL_START_BYTES:
+            starts = [arg[:_TAIL_START_BYTES] for arg in args[:2]]
+            is_encoded = isinstance(args, CommandRun)
+            self.first_bytes += starts[0] if is_encoded else encode_command(starts)
+        self.command_bytes += sum(map(len, args)) + _MIN_FRAMING_BYTES_PER_ARG * len(args)
+
+
+class HistoryReader:
+    """Works out the history of the data that is being loaded from a snapshot or an AOF.
+
+    The result has three parts: the `record`, the `origin` of the files, and whether the data
+    `has_extra_writes`. `ShardHistory.restore` decides what they mean for the node's rank.
+    """
+
+    def __init__(self, origin: FileOrigin = FileOrigin.OTHER_SERVER) -> None:
         self.record = HistoryRecord()
-        self.is_file_corrupt = is_file_corrupt
-        #: False for the files of Redis and of standalone servers, which name no shard.
-        self.has_stored_history = False
-        #: Whether a standalone server has recorded its position in a cluster node's AOF.
-        self._has_standalone_position = False
-        #: The first bytes of the commands after the record, including any `#CLUSTER` line.
-        self._tail_start = b""
-        #: The approximate size of the commands that the record doesn't account for.
-        self.command_bytes_after_record = 0
+        self.origin = origin
+        self._tail = _Tail()
+
+    @property
+    def has_stored_history(self) -> bool:
+        """Whether the record comes from a cluster node, instead of being derived from positions."""
+        return self.origin in (FileOrigin.CLUSTER_NODE, FileOrigin.CLUSTER_NODE_THEN_STANDALONE)
+
+    @property
+    def has_extra_writes(self) -> bool:
+        """Whether the data may have writes that the record doesn't account for."""
+        return self._tail.command_bytes > 0 or self._tail.has_unknown_write
+
+    @property
+    def command_bytes_after_record(self) -> int:
+        """A lower bound for the size of the extra writes."""
+        unknown_bytes = _MIN_WRITE_BYTES if self._tail.has_unknown_write else 0
+        return self._tail.command_bytes + unknown_bytes
 
     @property
     def has_standalone_writes(self) -> bool:
         """Whether a server that keeps no history has added writes to a cluster node's AOF."""
-        has_foreign_tail = self._tail_start.startswith(FIRST_WRITE_PREFIXES)
-        return self._has_standalone_position or (self.has_stored_history and has_foreign_tail)
+        if self.origin is FileOrigin.CLUSTER_NODE:
+            return self._tail.first_bytes.startswith(FIRST_WRITE_PREFIXES)
+        return self.origin is FileOrigin.CLUSTER_NODE_THEN_STANDALONE
 
     def on_snapshot(self, metadata: Mapping[bytes, bytes]) -> None:
         """Start over with the metadata of a snapshot."""
-        record = history_in_snapshot(metadata)
-        self.record = record or HistoryRecord()
-        self.has_stored_history = record is not None
-        self.command_bytes_after_record = 0
-        self._has_standalone_position = False
-        self._tail_start = b""
-        if record is None and (position := position_from_rdb_aux_fields(metadata)) is not None:
+        if (record := history_in_snapshot(metadata)) is not None:
+            self._start_over(record, FileOrigin.CLUSTER_NODE)
+            return
+        self._start_over(HistoryRecord(), FileOrigin.OTHER_SERVER)
+        if (position := position_from_rdb_aux_fields(metadata)) is not None:
             self._advance_to_position(position)
 
     def on_aof_entries(self, entries: Sequence[list[bytes]]) -> None:
@@ -141,43 +190,35 @@ class HistoryReader:
             if args[0].startswith(b"#"):
                 self._on_annotation_line(args[0])
             else:
-                self._extend_tail_start(args)
-                self.command_bytes_after_record += sum(
-                    map(len, args)
-                ) + _MIN_FRAMING_BYTES_PER_ARG * len(args)
-
-    def _extend_tail_start(self, args: list[bytes]) -> None:
-        if len(self._tail_start) < _TAIL_START_BYTES:
-            starts = [arg[:_TAIL_START_BYTES] for arg in args[:2]]
-            is_encoded = isinstance(args, CommandRun)
-            self._tail_start += starts[0] if is_encoded else encode_command(starts)
+                self._tail.add_command(args)
 
     def add_unknown_write(self) -> None:
-        """Record that the data may have a write that the record doesn't account for."""
-        self.command_bytes_after_record = max(self.command_bytes_after_record, 1)
+        """Make sure that the data counts as having extra writes."""
+        if not self.has_extra_writes:
+            self._tail.has_unknown_write = True
 
     def discard_after_last_position(self) -> None:
         """Ignore the commands after the last position, which a durable shard doesn't load."""
-        self.command_bytes_after_record = 0
+        self._tail = _Tail(self._tail.first_bytes)
+
+    def _start_over(self, record: HistoryRecord, origin: FileOrigin) -> None:
+        self.record = record
+        self.origin = origin
+        self._tail = _Tail()
 
     def _on_annotation_line(self, line: bytes) -> None:
         if line.startswith(_HISTORY_LINE_PREFIX):
             record = parse_history_record(line.removeprefix(_HISTORY_LINE_PREFIX))
-            self._has_standalone_position = False
-            self._tail_start = b""
             # After a corrupt line, the writes that follow can't be attributed to any branch.
-            self.record = record or HistoryRecord()
-            self.has_stored_history = True
-            self.command_bytes_after_record = 0
+            self._start_over(record or HistoryRecord(), FileOrigin.CLUSTER_NODE)
         elif line == _OWN_BATCH_MARK:
-            self._tail_start = self._tail_start or line
+            self._tail.first_bytes = self._tail.first_bytes or line
         elif (found := _WRITTEN_OFFSET_PATTERN.match(line)) is not None:
-            self._tail_start = b""
             self.record = self.record._replace(last_write_offset=int(found[1]))
-            self.command_bytes_after_record = 0
-        elif (self.command_bytes_after_record or not self.has_stored_history) and (
-            position := parse_position_line(line)
-        ):
+            self._tail = _Tail()
+        elif self.has_stored_history and not self.has_extra_writes:
+            return  # A position would only add the pings since the last write.
+        elif (position := parse_position_line(line)) is not None:
             self._advance_to_position(position)
 
     def _advance_to_position(self, position: StreamPosition) -> None:
@@ -185,16 +226,18 @@ class HistoryReader:
         lineage = self.record.lineage
         branch = branch_id_of(position.replication_id)
         if last_tip(lineage).branch_id != branch:
-            self._has_standalone_position = self.has_stored_history
-            # A standalone server may restart its offsets, and an equal one would hide its writes.
-            min_offset = self.record.last_write_offset + min(self.command_bytes_after_record, 1)
-            is_later = position.offset >= min_offset
-            lineage = with_branch(
-                self.record.history_to_last_write if is_later else (), NO_TERM, branch
-            )
+            lineage = with_branch(self._history_before(position), NO_TERM, branch)
+            if self.origin is FileOrigin.CLUSTER_NODE:
+                self.origin = FileOrigin.CLUSTER_NODE_THEN_STANDALONE
         self.record = self.record._replace(last_write_offset=position.offset, lineage=lineage)
-        self.command_bytes_after_record = 0
-        self._tail_start = b""
+        self._tail = _Tail()
+
+    def _history_before(self, position: StreamPosition) -> History:
+        """Return the history that a position on a new branch continues, which may be empty."""
+        # A standalone server may restart its offsets, and an equal one would hide its writes.
+        min_growth = _MIN_WRITE_BYTES if self.has_extra_writes else 0
+        is_continued = position.offset >= self.record.last_write_offset + min_growth
+        return self.record.history_to_last_write if is_continued else ()
 
 
 def commands_after_offset(
