@@ -6,9 +6,15 @@ The wait is limited by `shutdown-timeout`, and the shutdown can be aborted until
 With FAILOVER, a cluster primary then asks one of its replicas to take over, and exits as a replica.
 Clients with paused writes are redirected, so they only notice a short delay. A replica in a durable
 shard waits until its primary no longer depends on it.
+
+    primary:  WAITING_FOR_MIGRATE --keys unlocked--> WAITING_FOR_REPLICAS --caught up--> exit
+                                                      | demoted   ^ promoted
+                                                      v           |
+    replica:                                         NOT_PAUSED --permission, or time--> exit
 """
 
 from collections.abc import Sequence
+from enum import Enum, auto
 from typing import Final, Protocol
 
 from attrs import frozen
@@ -70,6 +76,17 @@ class ClusterShutdownHooks(Protocol):
         """
 
 
+class _WritePause(Enum):
+    """Whether a shutdown has paused writes, and what it then waits for."""
+
+    #: No shutdown is in progress, or this node is a replica.
+    NOT_PAUSED = auto()
+    #: A MIGRATE deletes its keys in spite of the pause, so the offset can still advance.
+    WAITING_FOR_MIGRATE = auto()
+    #: The offset that the replicas have to reach is final.
+    WAITING_FOR_REPLICAS = auto()
+
+
 class Shutdown:
     """The state of a graceful shutdown."""
 
@@ -90,17 +107,17 @@ class Shutdown:
         self._loading = loading
         self._persistence = persistence
         self._replication = replication
+        #: When the node exits at the latest, or None if no shutdown is in progress.
         self._deadline_ms: int | None = None
         self._ticker = context.timers.add_ticker(
             "shutdown", self.advance, lambda: self.is_in_progress, interval_ms=_POLL_INTERVAL_MS
         )
         self._required_replica_offset = 0
         self._options = ShutdownOptions()
-        self._are_writes_paused = False
-        #: False if a MIGRATE was running at `_required_replica_offset`. It deletes its keys in
-        #: spite of the pause.
-        self._is_required_offset_final = True
+        self._write_pause = _WritePause.NOT_PAUSED
+        #: Until when a former primary keeps running to redirect its clients.
         self._redirect_grace_deadline_ms = 0
+        #: Until when a replica waits for its primary's permission to stop.
         self._stop_permission_deadline_ms = 0
         #: The cluster, or None if cluster mode is disabled.
         self.cluster_hooks: ClusterShutdownHooks | None = None
@@ -130,21 +147,18 @@ class Shutdown:
         cluster = self.cluster_hooks
         timeout_ms = self._context.config.shutdown_timeout * 1000
         self._required_replica_offset = self._replication.offset
-        needs_replicas = options.with_failover or self._request_holds.are_keys_locked
-        waits = self._lagging_replicas() or (needs_replicas and self._replication.replicas)
+        needs_replicas = self._needs_replicas()
         needs_stop_permission = cluster is not None and not cluster.may_stop()
-        if (
-            options.skips_waiting_for_replicas
-            or not timeout_ms
-            or not (waits or needs_stop_permission)
-            or self._loading.is_active
-        ):
-            return self._save_and_stop_process()
-        self._deadline_ms = self._context.clock.unfrozen_now_ms + timeout_ms
-        self._ticker.update()
-        self._stop_permission_deadline_ms = (
-            self._context.clock.unfrozen_now_ms + _STOP_PERMISSION_TIMEOUT_MS
+        may_wait = timeout_ms > 0 and not (
+            options.skips_waiting_for_replicas or self._loading.is_active
         )
+        if not (may_wait and (needs_replicas or needs_stop_permission)):
+            self._save_and_stop_process()
+            return True
+        now_ms = self._context.clock.unfrozen_now_ms
+        self._deadline_ms = now_ms + timeout_ms
+        self._stop_permission_deadline_ms = now_ms + _STOP_PERMISSION_TIMEOUT_MS
+        self._ticker.update()
         if cluster is not None:
             cluster.set_stopping(is_stopping=True)
         if needs_stop_permission:
@@ -154,6 +168,12 @@ class Shutdown:
             self._pause_writes()
         return False
 
+    def _needs_replicas(self) -> bool:
+        """Return whether a replica has to catch up, take over, or receive MIGRATE's deletions."""
+        if self._options.with_failover or self._request_holds.are_keys_locked:
+            return bool(self._replication.replicas)
+        return bool(self._lagging_replicas())
+
     def block_client(self, session: Session) -> bytes:
         """Block a client, which gets a reply only if the shutdown fails."""
         self._blocked_sessions.append(session)
@@ -162,7 +182,7 @@ class Shutdown:
 
     def on_promoted(self) -> None:
         """Pause writes after a promotion during a shutdown. No replica may be left to get them."""
-        if self.is_in_progress and not self._are_writes_paused:
+        if self.is_in_progress and self._write_pause is _WritePause.NOT_PAUSED:
             self._pause_writes()
 
     def advance(self) -> None:
@@ -179,34 +199,51 @@ class Shutdown:
             self._undo_and_fail_waiting_clients()
 
     def _must_wait(self) -> bool:
+        """Take all possible steps, and return whether the node has to keep running."""
+        if self._wait_for_migrate():
+            return True
         cluster = self.cluster_hooks
-        now_ms = self._context.clock.unfrozen_now_ms
-        if (
-            self._are_writes_paused
-            and not self._is_required_offset_final
-            and not self._replication.is_replica
-        ):
-            if self._request_holds.are_keys_locked:
-                return True
-            self._pause_writes()
         if cluster is None:
             return bool(self._lagging_replicas())
-        if self._are_writes_paused and self._replication.is_replica:
+        now_ms = self._context.clock.unfrozen_now_ms
+        self._resume_writes_if_demoted(now_ms)
+        if self._advance_handover(cluster, now_ms):
+            return True
+        if self._write_pause is _WritePause.NOT_PAUSED:
+            return self._must_wait_as_replica(cluster, now_ms)
+        return bool(self._lagging_replicas())
+
+    def _wait_for_migrate(self) -> bool:
+        """Return whether a MIGRATE can still delete keys. Once it can't, take the final offset."""
+        if self._write_pause is not _WritePause.WAITING_FOR_MIGRATE or self._replication.is_replica:
+            return False
+        if self._request_holds.are_keys_locked:
+            return True
+        self._pause_writes()
+        return False
+
+    def _resume_writes_if_demoted(self, now_ms: int) -> None:
+        """Redirect the paused clients, which would otherwise wait for the final save."""
+        if self._write_pause is not _WritePause.NOT_PAUSED and self._replication.is_replica:
             self._resume_writes()
-            # Without this, the paused clients would wait until the final save has ended.
             self._redirect_grace_deadline_ms = now_ms + _REDIRECT_GRACE_PERIOD_MS
-        if self._options.with_failover and cluster.owns_slots():
-            replicas = self._replication.replicas
-            if cluster.hand_over(eligible_successors(replicas, self._required_replica_offset)):
-                self._redirect_grace_deadline_ms = now_ms + _REDIRECT_GRACE_PERIOD_MS
-                self._stop_permission_deadline_ms = now_ms + _STOP_PERMISSION_TIMEOUT_MS
-                return True
-        if self._are_writes_paused:
-            return bool(self._lagging_replicas())
-        needs_stop_permission = (
-            now_ms < self._stop_permission_deadline_ms and not cluster.may_stop()
-        )
-        return needs_stop_permission or now_ms < self._redirect_grace_deadline_ms
+
+    def _advance_handover(self, cluster: ClusterShutdownHooks, now_ms: int) -> bool:
+        """Ask a replica to take over if that is wanted, and return whether to wait for it."""
+        if not (self._options.with_failover and cluster.owns_slots()):
+            return False
+        successors = eligible_successors(self._replication.replicas, self._required_replica_offset)
+        if not cluster.hand_over(successors):
+            return False
+        # This node's waits as a replica only start when the handover ends.
+        self._redirect_grace_deadline_ms = now_ms + _REDIRECT_GRACE_PERIOD_MS
+        self._stop_permission_deadline_ms = now_ms + _STOP_PERMISSION_TIMEOUT_MS
+        return True
+
+    def _must_wait_as_replica(self, cluster: ClusterShutdownHooks, now_ms: int) -> bool:
+        if now_ms < self._stop_permission_deadline_ms and not cluster.may_stop():
+            return True
+        return now_ms < self._redirect_grace_deadline_ms
 
     def _pause_writes(self) -> None:
         """Pause writes and request the replicas' offsets."""
@@ -215,13 +252,15 @@ class Shutdown:
             # `eligible_successors()`.
             self._replication.request_acks()
         self._required_replica_offset = self._replication.offset
-        self._are_writes_paused = True
-        self._is_required_offset_final = not self._request_holds.are_keys_locked
+        if self._request_holds.are_keys_locked:
+            self._write_pause = _WritePause.WAITING_FOR_MIGRATE
+        else:
+            self._write_pause = _WritePause.WAITING_FOR_REPLICAS
         self._replication.request_acks()
         self._request_holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
 
     def _resume_writes(self) -> None:
-        self._are_writes_paused = False
+        self._write_pause = _WritePause.NOT_PAUSED
         self._request_holds.resume(_PAUSE_REASON)
 
     def abort(self) -> bool:
@@ -247,7 +286,8 @@ class Shutdown:
             if replica.receiver_acked_offset < self._required_replica_offset
         ]
 
-    def _save_and_stop_process(self) -> bool:
+    def _save_and_stop_process(self) -> None:
+        """Save the data and stop the node, or raise CommandError."""
         options = self._options
         owns_slots = self.cluster_hooks is not None and self.cluster_hooks.owns_slots()
         if owns_slots and options.fails_if_serving_slots and not options.is_forced:
@@ -264,7 +304,6 @@ class Shutdown:
         # that was just saved, and a replica must not appear to be a valid successor.
         self._request_holds.pause(_PAUSE_REASON, PauseMode.WRITE, FOREVER_MS)
         self._process.stop(0)
-        return True
 
     def _log_replica_status(self) -> None:
         lagging = self._lagging_replicas()
