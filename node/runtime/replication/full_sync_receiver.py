@@ -2,17 +2,18 @@
 
 The snapshot is saved to a file first (`repl-diskless-load disabled`), loaded directly into the
 emptied data set (`on-empty-db`), or loaded into a second data set, which then replaces the first
-(`swapdb`).
+(`swapdb`). With `on-empty-db` and `swapdb`, a file is only written if the AOF needs it as its base.
+`received_snapshot.py` manages that file, and this module replaces the data in memory.
 """
 
 import contextlib
 import math
-import os
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing
 from typing import Final
 
 import trio
+from attrs import frozen
 
 from ....slots.history import history_up_to
 from ...data.keyspace import Keyspace
@@ -25,14 +26,8 @@ from ...formats.rdb import (
     ReadOptions,
     SnapshotReader,
 )
-from ...platforms import files, process, threads
-from ...replication.replica import (
-    EOF_MARK_BYTES,
-    FullResync,
-    LinkError,
-    SnapshotFraming,
-    SnapshotRefusedError,
-)
+from ...platforms import files
+from ...replication.replica import FullResync, LinkError, SnapshotFraming, SnapshotRefusedError
 from ...scripting.functions import Functions
 from ...values.numbers import parse_integer
 from ..clients.containment import are_bugs_fatal
@@ -40,8 +35,8 @@ from ..clients.dataplane import DataPlane
 from ..persistence import refused_keys
 from ..persistence.compression_pacing import compress_loaded_values
 from ..persistence.persistence import ServerPersistence
-from ..persistence.snapshots import temporary_full_sync_path
 from ..system.log import RedisLog
+from .received_snapshot import FileState, ReceivedFile, SnapshotChunks, translate_disk_errors
 
 _CHUNK_BYTES: Final = 64 * 1024
 _POLL_INTERVAL_S: Final = 0.1
@@ -52,6 +47,18 @@ _COMPRESSION_PAUSE_MAX_S: Final = 0.05
 #: Snapshots up to this size are validated by parsing them before the old data is deleted.
 _PREVALIDATE_SNAPSHOT_MAX_BYTES: Final = 64 * 1024
 _LOAD_FAILED_MESSAGE: Final = "Failed trying to load the MASTER synchronization DB"
+
+
+@frozen
+class _IncomingSnapshot:
+    """A snapshot that is ready to be loaded."""
+
+    resync: FullResync
+    #: The contents, from the file or from the socket.
+    chunks: AsyncIterator[bytes]
+    #: The size, or 0 if it is unknown.
+    total_bytes: int
+    file: ReceivedFile
 
 
 class FullSyncReceiver:
@@ -83,78 +90,38 @@ class FullSyncReceiver:
             f"MASTER <-> REPLICA sync: receiving {size} from master to "
             f"{'parser' if is_direct else 'disk'}"
         )
-        chunks = _SnapshotChunks(transfer, self._wrap_with_byte_counter(receive))
-        rdb_path = machine.config.dbfilename
-        path = temporary_full_sync_path(rdb_path, process.current_pid())
+        chunks = SnapshotChunks(transfer, self._wrap_with_byte_counter(receive))
+        file = ReceivedFile(machine, self._persistence, self._log)
         try:
             if is_direct:
-                # The append-only file starts with the snapshot, so it is also needed on disk.
-                file = path if machine.config.appendonly else None
-                source = self._tee_to_file(file, chunks)
                 size_bytes = transfer.total_bytes or 0
+                needs_file = machine.config.appendonly
+                source = file.write_and_yield(chunks) if needs_file else chunks.iter_chunks()
             else:
-                size_bytes = await self._receive_to_file(path, chunks)
-                self._validate_small_snapshot(path)
+                size_bytes = await self._receive_to_file(file, chunks)
+                self._validate_small_snapshot(file.path)
                 self.is_snapshot_on_disk = True
                 # Clients are still served from the old data during the fsync.
-                file = path if await self._truncate_and_fsync(path, size_bytes) else None
-                source = _read_file_chunks(path)
+                await file.truncate_and_sync(size_bytes)
+                source = file.read_chunks()
             # A member of a durable shard needs its old data for elections until the snapshot is
             # complete.
             keeps_old_data = load_mode == "swapdb" or (
-                machine.replication.is_durable_member and self._has_memory_for_two_datasets()
+                replication.is_durable_member and self._has_memory_for_two_datasets()
             )
-            load = self._load_and_swap if keeps_old_data else self._load_in_place
-            async with aclosing(source) as parts:
-                file = await load(parts, size_bytes, resync, file)
-            is_kept = not machine.persistence.deletes_sync_files or files.exists(rdb_path)
-            if file is not None and is_kept:
-                await self._install_as_rdb_file(file, path, rdb_path)
+            replace_data = self._load_and_swap if keeps_old_data else self._load_in_place
+            async with aclosing(source):
+                await replace_data(_IncomingSnapshot(resync, source, size_bytes, file))
+            await file.install_as_rdb_file()
         finally:
             self.is_snapshot_on_disk = False
             replication.set_incoming_snapshot_metadata({})
-            self._disk.unlink_ignoring_errors(path)
+            file.delete_unless_installed()
         return chunks.trailing_input
 
     def _has_memory_for_two_datasets(self) -> bool:
         limit_bytes = self._machine.config.maxmemory
         return not limit_bytes or 2 * self._machine.keyspace.budget.used_bytes <= limit_bytes
-
-    async def _tee_to_file(
-        self, path: str | None, chunks: _SnapshotChunks
-    ) -> AsyncGenerator[bytes]:
-        """Yield the pieces, after writing each to the file."""
-        disk = self._disk
-        if path is None:
-            descriptor = None
-        else:
-            with self._translate_disk_errors():
-                descriptor = disk.create(path)
-        try:
-            async with aclosing(chunks.iter_chunks()) as parts:
-                async for chunk in parts:
-                    if descriptor is not None:
-                        # Write synchronously. Writing to the page cache is about as fast as handing
-                        # the data to a thread.
-                        with self._translate_disk_errors():
-                            disk.write_all(descriptor, chunk)
-                    yield chunk
-        finally:
-            if descriptor is not None:
-                disk.close(descriptor)
-
-    @contextlib.contextmanager
-    def _translate_disk_errors(self) -> Iterator[None]:
-        """Report disk errors separately from connection errors, which are also OSErrors."""
-        try:
-            yield
-        except OSError as failure:
-            cluster = self._machine.cluster
-            if cluster is not None:
-                cluster.data_guard.on_disk_error(failure)
-            raise LinkError(
-                f"Cannot write the snapshot received from master: {failure.strerror}"
-            ) from None
 
     @contextlib.contextmanager
     def _translate_parser_errors(self) -> Iterator[None]:
@@ -173,58 +140,17 @@ class FullSyncReceiver:
             self._log.exception("Unexpected error while loading a snapshot", failure)
             raise SnapshotRefusedError(f"{_LOAD_FAILED_MESSAGE}: {failure!r}.") from None
 
-    async def _receive_to_file(self, path: str, chunks: _SnapshotChunks) -> int:
+    async def _receive_to_file(self, file: ReceivedFile, chunks: SnapshotChunks) -> int:
         """Write the snapshot to a file, check that it is complete, and return its size."""
         check = IntegrityCheck(check_checksum=self._machine.config.rdbchecksum)
         size_bytes = 0
-        async with aclosing(self._tee_to_file(path, chunks)) as parts:
+        async with aclosing(file.write_and_yield(chunks)) as parts:
             async for chunk in parts:
                 check.feed(chunk)
                 size_bytes += len(chunk)
         with self._translate_parser_errors():
             check.finish()
         return size_bytes
-
-    async def _truncate_and_fsync(self, path: str, size_bytes: int) -> bool:
-        """Truncate the file to the snapshot, and sync it to disk."""
-        disk = self._disk
-
-        def sync() -> None:
-            descriptor = disk.open(path, os.O_RDWR)
-            try:
-                if files.size_of_open_file(descriptor) > size_bytes:
-                    disk.truncate(descriptor, size_bytes)
-                disk.sync(descriptor)
-            finally:
-                disk.close(descriptor)
-
-        try:
-            await threads.run_in_thread(sync)
-            # Stop here if the node's primary was changed in the meantime, because clients may
-            # already be writing to the old data.
-            await trio.lowlevel.checkpoint_if_cancelled()
-        except OSError as failure:
-            self._log.warning(f"Cannot sync the snapshot received from master: {failure.strerror}")
-            return False
-        return True
-
-    async def _install_as_rdb_file(self, file: str, path: str, rdb_path: str) -> None:
-        """Install the received file as the RDB file. A failure doesn't affect the loaded data."""
-        disk = self._disk
-
-        def replace() -> None:
-            if file != path:
-                # The file is also the base of the append-only file, which never changes.
-                disk.link(file, path)
-            disk.rename(path, rdb_path)
-            disk.sync_directory(os.path.dirname(rdb_path))
-
-        try:
-            await threads.run_in_thread(replace)
-        except OSError as failure:
-            self._log.warning(
-                f"Cannot rename the snapshot received from master to {rdb_path}: {failure.strerror}"
-            )
 
     def _wrap_with_byte_counter(
         self, receive: Callable[[], Awaitable[bytes]]
@@ -313,25 +239,23 @@ class FullSyncReceiver:
         )
         return sink, SnapshotReader(options, sink)
 
-    async def _load_in_place(
-        self, chunks: AsyncIterator[bytes], total_bytes: int, resync: FullResync, file: str | None
-    ) -> str | None:
-        """Replace the data with the snapshot, which is also in `file`. See `_start_replicating`."""
+    async def _load_in_place(self, snapshot: _IncomingSnapshot) -> None:
+        """Delete the old data, load the snapshot, and start replicating."""
         machine = self._machine
-        await self._set_aside_diverged_writes(resync)
+        await self._set_aside_diverged_writes(snapshot.resync)
         self._log.notice("MASTER <-> REPLICA sync: Flushing old data")
         self._stop_persistence()
         if machine.replication.durable_hooks is not None:
             machine.replication.durable_hooks.on_data_dropped_for_full_sync()
         self._clear_data()
-        machine.loading.begin(total_bytes, "primary")
+        machine.loading.begin(snapshot.total_bytes, "primary")
         try:
-            sink, file = await self._load(chunks, machine.keyspace, machine.functions, file)
+            sink = await self._load(snapshot, machine.keyspace, machine.functions)
         except BaseException:
             # Don't keep a partially loaded snapshot.
             self._clear_data()
             raise
-        return self._start_replicating(resync, sink, file)
+        self._start_replicating(snapshot, sink)
 
     async def _free_old_data(self) -> None:
         """Free the old data first, so that the node doesn't need memory for both datasets."""
@@ -345,19 +269,17 @@ class FullSyncReceiver:
                 await trio.lowlevel.checkpoint()
                 started_s = trio.current_time()
 
-    async def _load_and_swap(
-        self, chunks: AsyncIterator[bytes], total_bytes: int, resync: FullResync, file: str | None
-    ) -> str | None:
+    async def _load_and_swap(self, snapshot: _IncomingSnapshot) -> None:
         """Like `_load_in_place`, but keep the old data until the snapshot is fully loaded."""
         machine = self._machine
         live_keyspace = machine.keyspace
         is_durable = machine.replication.is_durable_member
-        if resync.replid == machine.replication.ids.replid or is_durable:
-            machine.loading.begin_async_loading(total_bytes)
+        if snapshot.resync.replid == machine.replication.ids.replid or is_durable:
+            machine.loading.begin_async_loading(snapshot.total_bytes)
         else:
             # The old data has a different replication history, so it must not be served as the
             # primary's.
-            machine.loading.begin(total_bytes, "primary")
+            machine.loading.begin(snapshot.total_bytes, "primary")
         if old_mib := live_keyspace.budget.used_bytes >> 20:
             reason = (
                 "this node votes in elections" if is_durable else "repl-diskless-load is swapdb"
@@ -374,8 +296,8 @@ class FullSyncReceiver:
         functions = machine.functions.new_staging_set()
         try:
             with machine.parts[NodeContext].load_compressor.using_keyspace(new_keyspace):
-                sink, file = await self._load(chunks, new_keyspace, functions, file)
-                await self._set_aside_diverged_writes(resync)
+                sink = await self._load(snapshot, new_keyspace, functions)
+                await self._set_aside_diverged_writes(snapshot.resync)
         except BaseException:
             # A keyspace contains reference cycles, so dropping it doesn't free its keys.
             for database in new_keyspace.existing_databases():
@@ -385,16 +307,12 @@ class FullSyncReceiver:
         self._clear_databases()
         live_keyspace.replace_keys_from(new_keyspace)
         machine.functions.replace_with(functions)
-        return self._start_replicating(resync, sink, file)
+        self._start_replicating(snapshot, sink)
 
     async def _load(
-        self,
-        chunks: AsyncIterator[bytes],
-        keyspace: Keyspace,
-        functions: Functions,
-        file: str | None,
-    ) -> tuple[KeyspaceSink, str | None]:
-        """Load the snapshot. Return the sink, and `file` if it is synced and matches the data."""
+        self, snapshot: _IncomingSnapshot, keyspace: Keyspace, functions: Functions
+    ) -> KeyspaceSink:
+        """Parse the snapshot into a keyspace, sync its file if needed, and end loading."""
         loading = self._machine.loading
         context = self._machine.parts[NodeContext]
         self._log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
@@ -403,7 +321,7 @@ class FullSyncReceiver:
         try:
             if keyspace is self._machine.keyspace:
                 await self._free_old_data()
-            async for chunk in chunks:
+            async for chunk in snapshot.chunks:
                 for start in range(0, len(chunk), _CHUNK_BYTES):
                     if reader.is_done:
                         break
@@ -420,9 +338,8 @@ class FullSyncReceiver:
                     )
             with self._translate_parser_errors():
                 self._finish_reading(sink, reader)
-            if file is not None and not self.is_snapshot_on_disk:
-                is_durable = await self._truncate_and_fsync(file, reader.consumed_bytes)
-                file = file if is_durable else None
+            if snapshot.file.state is FileState.UNSYNCED:
+                await snapshot.file.truncate_and_sync(reader.consumed_bytes)
         except SnapshotRefusedError:
             raise
         except BaseException:
@@ -434,26 +351,25 @@ class FullSyncReceiver:
         finally:
             reader.close()
             loading.end()
-        with self._translate_disk_errors():
+        with translate_disk_errors(self._machine):
             refused_keys.preserve_refused_keys(self._machine, self._disk, sink, reader.version)
-        # A restart must not depend on skipping the same keys again.
-        return sink, None if sink.refused_items else file
+        if sink.refused_items:
+            snapshot.file.on_keys_skipped()
+        return sink
 
-    def _start_replicating(
-        self, resync: FullResync, sink: KeyspaceSink, file: str | None
-    ) -> str | None:
-        """Start replicating from the snapshot's offset. Return the final path of `file`, if any."""
+    def _start_replicating(self, snapshot: _IncomingSnapshot, sink: KeyspaceSink) -> None:
+        """Start replicating from the snapshot's offset."""
         machine = self._machine
         for warning in sink.warnings():
             self._log.warning(warning)
         machine.persistence.on_snapshot_loaded(
             sink.loaded_count, sink.expired_keys, sink.aux_fields
         )
-        machine.replication.on_full_sync_loaded(resync, _stream_database(sink))
+        machine.replication.on_full_sync_loaded(snapshot.resync, _stream_database(sink))
         if sink.refused_items:
             machine.keyspace.record_local_change()
         # Do this before clients can write, because the old AOF is older than the snapshot.
-        return self._persistence.restart_aof(file)
+        snapshot.file.restart_aof()
 
     async def _yield_with_key_load_delay(self, keys: int, *, is_last: bool) -> None:
         """Let other tasks run, and apply `key-load-delay` (for tests), which may change anytime."""
@@ -492,54 +408,3 @@ class FullSyncReceiver:
 def _stream_database(sink: KeyspaceSink) -> int:
     """Return the database that was selected in the stream when the snapshot was taken."""
     return max(parse_integer(sink.aux_fields.get(b"repl-stream-db", b"0")) or 0, 0)
-
-
-async def _read_file_chunks(path: str) -> AsyncGenerator[bytes]:
-    with files.open_for_reading(path) as file:
-        while chunk := file.read(_CHUNK_BYTES):
-            yield chunk
-
-
-class _SnapshotChunks:
-    """Extracts a snapshot from the input: a number of bytes, or everything up to an end marker."""
-
-    def __init__(self, transfer: SnapshotFraming, receive: Callable[[], Awaitable[bytes]]) -> None:
-        self._remaining_bytes = transfer.total_bytes
-        self._eof_mark = transfer.eof_mark
-        self._receive = receive
-        self._possible_eof_mark_prefix = b""
-        self._is_complete = False
-        #: The input after the snapshot.
-        self.trailing_input = b""
-
-    async def iter_chunks(self) -> AsyncGenerator[bytes]:
-        """Yield the remaining chunks."""
-        while not self._is_complete:
-            chunk = await self._receive()
-            chunk = (
-                self._cut_at_eof_mark(chunk)
-                if self._remaining_bytes is None
-                else self._cut_at_length(chunk)
-            )
-            if chunk:
-                yield chunk
-
-    def _cut_at_length(self, chunk: bytes) -> bytes:
-        assert self._remaining_bytes is not None
-        taken = chunk[: self._remaining_bytes]
-        self._remaining_bytes -= len(taken)
-        if not self._remaining_bytes:
-            self._is_complete = True
-            self.trailing_input = chunk[len(taken) :]
-        return taken
-
-    def _cut_at_eof_mark(self, chunk: bytes) -> bytes:
-        data = self._possible_eof_mark_prefix + chunk
-        index = data.find(self._eof_mark)
-        if index >= 0:
-            self._is_complete = True
-            self.trailing_input = data[index + EOF_MARK_BYTES :]
-            return data[:index]
-        keep = min(len(data), EOF_MARK_BYTES - 1)
-        self._possible_eof_mark_prefix = data[len(data) - keep :]
-        return data[: len(data) - keep]
