@@ -17,6 +17,10 @@ from ..dispatch.transaction import effective_flags
 from ..errors import LOADING
 
 
+class LoadError(Exception):
+    """The files can't be loaded. The message is meant for the log."""
+
+
 class LoadingState:
     """The progress of loading."""
 

@@ -13,6 +13,7 @@ from ...dispatch.context import NodeContext
 from ...formats.manifest import Manifest, ManifestError
 from ...formats.rdb.writer import SHARD_RECORDS_AUX_FIELD
 from ...machine import Machine
+from ...persistence.loading import LoadError
 from ...persistence.stored_history import KEEP_LOADED_DATA_HINT
 from ...platforms import clocks, files
 from ...protocol_events import PersistenceStep
@@ -20,7 +21,7 @@ from ..system.disk import file_size_or_zero
 from ..system.log import RedisLog
 from .aof_files import AofFiles
 from .compression_pacing import compress_loaded_values
-from .file_loader import LoadError, load_aof, load_snapshot
+from .file_loader import load_aof, load_snapshot
 from .set_aside import SetAsideFiles
 from .temporary_files import remove_stale_temporary_files
 

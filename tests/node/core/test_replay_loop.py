@@ -11,6 +11,7 @@ from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.formats.aof_reader import AofReader, CommandRun
 from clustrio.node.persistence.aof_buffer import AofBuffer
 from clustrio.node.persistence.aof_positions import PositionReader
+from clustrio.node.persistence.loading import LoadError
 from clustrio.node.persistence.replay import CommandReplayer
 from clustrio.node.persistence.stored_history import HistoryReader
 from clustrio.node.runtime.persistence import file_loader
@@ -116,7 +117,7 @@ def load(path: Path, data: bytes, is_durable: bool) -> object:
         try:
             replayer = file_loader._AofReplayer(machine, file, str(path), Disk(), True)
             list(replayer.replay_all(b"", 0))
-        except file_loader.LoadError as failure:
+        except LoadError as failure:
             return "rejected" if is_durable else str(failure)
     shard_state = positions.last_stream_position, positions.shard_records
     return data_digest(machine.keyspace), shard_state, path.read_bytes()

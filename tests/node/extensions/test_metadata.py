@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from clustrio.extension import OK, Call, command, metadata, set_metadata
-from clustrio.node.runtime.persistence.file_loader import LoadError, load_snapshot
+from clustrio.node.persistence.loading import LoadError
+from clustrio.node.runtime.persistence.file_loader import load_snapshot
 from clustrio.node.runtime.system.disk import Disk
 
 from ...support.memory_node import MemoryNode

@@ -43,7 +43,6 @@ def test_replayed_transaction_is_applied_at_exec_or_not_at_all() -> None:
     assert node.call("GET", "a") == b"2"
     runner.apply([b"MULTI"])
     runner.apply([b"DEL", b"a"])
-    runner.discard_transaction()
     assert node.call("GET", "a") == b"2"
 
 

@@ -16,7 +16,8 @@ import pytest
 
 from clustrio.node.formats.manifest import decode_manifest_untrusted
 from clustrio.node.persistence.aof_positions import PositionReader
-from clustrio.node.runtime.persistence.file_loader import LoadError, load_aof
+from clustrio.node.persistence.loading import LoadError
+from clustrio.node.runtime.persistence.file_loader import load_aof
 from clustrio.node.runtime.system.disk import Disk as ServerDisk
 from clustrio.tools.dev.sim.cluster.cluster import Node
 from clustrio.tools.dev.sim.cluster.system.disk import Directory, Disk, Inode
