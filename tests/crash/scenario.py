@@ -108,7 +108,7 @@ class Node:
 
     async def drain_aof_buffer(self) -> None:
         """Run the timer, which retries failed writes, until the AOF buffer is empty."""
-        while self.files.aof_files.pending_bytes:
+        while self.files.aof_files.writer.pending_bytes:
             self.tick()
             await trio.lowlevel.checkpoint()
 

@@ -14,7 +14,7 @@ from clustrio.node.core import IS_COMPILED
 from clustrio.node.persistence.aof_postponement import AofWritePostponer
 from clustrio.node.resp.encoder import OK
 from clustrio.node.runtime.clients.dataplane import DataPlane
-from clustrio.node.runtime.persistence import aof_files
+from clustrio.node.runtime.persistence import aof_writer
 from clustrio.node.runtime.persistence.persistence import ServerPersistence
 from clustrio.node.runtime.system.disk import Disk
 from clustrio.node.runtime.system.log import RedisLog
@@ -99,8 +99,8 @@ def test_aof_buffer_is_bounded_while_fsync_is_stalled(
     clients: list[SocketPairClient],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(aof_files, "AOF_BUFFER_MAX_BYTES", 10_000)
-    monkeypatch.setattr(aof_files, "_SYNC_EVERY_S", 0)
+    monkeypatch.setattr(aof_writer, "AOF_BUFFER_MAX_BYTES", 10_000)
+    monkeypatch.setattr(aof_writer, "_SYNC_EVERY_S", 0)
     monkeypatch.setattr(AofWritePostponer, "should_postpone", lambda *_: True)
     writer = clients[0]
     state = plane.machine.persistence
@@ -165,13 +165,13 @@ def test_stopping_node_starts_no_background_persistence_work(
     collected.
     """
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(aof_files, "_SYNC_EVERY_S", math.inf)
+    monkeypatch.setattr(aof_writer, "_SYNC_EVERY_S", math.inf)
     node = node_without_effect_recording(appendonly="yes", appendfsync="everysec")
     plane = DataPlane(node.machine)
     files = ServerPersistence(node.machine, plane, RedisLog("log.txt"))
     assert trio.run(files.load_at_start, lambda: None)
     node.call(*request_.split())
-    monkeypatch.setattr(aof_files, "_SYNC_EVERY_S", 0)
+    monkeypatch.setattr(aof_writer, "_SYNC_EVERY_S", 0)
     plane.close_all()
     files.close()
     assert node.machine.persistence.fsynced_aof_position == files.aof_total_appended_bytes()
