@@ -65,12 +65,12 @@ class Channel:
         # The default sentinel, `False`, is also a valid reply.
         self._reader = reader or hiredis.Reader(notEnoughData=...)
         self._last_pipeline_id = 0
-        #: The ticket and the expected number of replies for each pending pipeline.
+        #: The ID and the expected number of replies for each pending pipeline.
         self._pending_pipelines: deque[tuple[int, int]] = deque()
         self._current_pipeline_replies: list[Reply] = []
 
     def encode_pipeline(self, *commands: Command) -> tuple[int, bytes]:
-        """Register a pipeline, and return the ticket for its answer and the bytes to send."""
+        """Register a pipeline, and return its `pipeline_id` and the bytes to send."""
         if not commands:
             raise ValueError("a pipeline needs at least one command")
         # Encode first: if this fails, no reply must be expected.
@@ -80,7 +80,7 @@ class Channel:
         return self._last_pipeline_id, data
 
     def receive(self, data: bytes) -> Iterator[PipelineReplies | Push]:
-        """Parse received bytes and yield any complete answers and pushes."""
+        """Parse received bytes and yield the replies to complete pipelines, and pushes."""
         self._reader.feed(data)
         while not isinstance(reply := self._next_reply(), EllipsisType):
             # A "subscribe" push is the only reply to SUBSCRIBE, so treat it as a regular reply.

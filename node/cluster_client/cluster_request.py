@@ -3,8 +3,8 @@
 The caller performs each `Send` step and reports the outcome. There is no deadline; enforcing a
 timeout is up to the caller.
 
-All commands of an exchange must use the same slot and are retried together. Give each
-non-idempotent command its own exchange, with `is_idempotent=False`.
+A `ClusterRequest` is also called an *exchange*. All of its commands must use the same slot, and are
+retried together. Give each non-idempotent command its own exchange, with `is_idempotent=False`.
 """
 
 import re

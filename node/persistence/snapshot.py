@@ -1,7 +1,7 @@
 """A point-in-time snapshot, encoded incrementally while clients keep modifying the data.
 
     cursor: the unsaved keys, slot by slot -----.
-    store: an unsaved key, before it changes ---+--> spool --> take() --> a file, or replicas
+    store: an unsaved key, before it changes ---+--> spool --> take_batch() --> a file, or replicas
     large values, piece by piece ---------------'
 
 When the snapshot starts, all keys are marked as *unsaved* (`core/store/saving.py`). Each key is

@@ -63,7 +63,7 @@ class SnapshotScheduler:
         large_value_bytes: int = LARGE_VALUE_BYTES,
         selection: KeySelection | None = None,
     ) -> Snapshot:
-        """Start a snapshot between two commands. `on_step` should call `take` and `wake`."""
+        """Start a snapshot between two commands. `on_step` should read it and call `wake`."""
         while self.current_snapshot is not None:
             assert self.current_snapshot.is_aborted or not self.current_snapshot.has_keys_left
             self._step(bool)

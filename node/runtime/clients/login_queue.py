@@ -138,14 +138,14 @@ class LoginQueue:
 
 
 class _LoginThrottle:
-    """Stands in for a connection's `ProtocolHandler` and `process_input` until it logs in."""
+    """Stands in for a connection's `protocol_handler` and `receive` until it logs in."""
 
     def __init__(self, queue: LoginQueue, connection: Connection) -> None:
         self._queue = queue
         self._connection = connection
         self._original_handler = connection.protocol_handler
         self._original_receive = connection.receive
-        #: Input that has been read, but not passed to the service yet.
+        #: Input that has been read, but not passed to the original handler yet.
         self._pending_input = bytearray()
         self._received_bytes = 0
         #: During this client's turn, returns whether the turn is over. Otherwise None.

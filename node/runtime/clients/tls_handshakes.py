@@ -147,6 +147,7 @@ class TlsHandshakeQueue:
         self._waiting: OrderedDict[_Handshake, None] = OrderedDict()
         self._thread = WorkerThreadPool(plane, name, 1)
         #: The handshake whose turn it is, and the result or exception once the thread is done.
+        #: See `_Handshake.process_input` for the results.
         self._current: _Handshake | None = None
         self._outcome: bool | str | BaseException | None = None
         self._chore = plane.machine.chores.add(

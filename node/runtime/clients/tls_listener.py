@@ -61,7 +61,7 @@ class TlsServer:
             self._config.on_change(name, self._rebind)
 
     def add_handshake_queue(self, name: str, limit: Callable[[], int]) -> TlsHandshakeQueue:
-        """Return a separate queue of handshakes for a port, which the caller must run."""
+        """Return a separate queue of handshakes for a port."""
         handshakes = TlsHandshakeQueue(name, self._plane, self._log_handshake_failure, limit)
         self._handshake_queues.append(handshakes)
         self._machine.parts[PendingLogins].memory_usage_callbacks.append(handshakes.used_bytes)

@@ -1,4 +1,4 @@
-"""The source's side of an atomic slot migration to a Valkey node; see `migration/valkey.py`."""
+"""The source's side of an atomic slot migration to a Valkey node; see `atomic/valkey.py`."""
 
 import contextlib
 import math

@@ -2,7 +2,7 @@
 
 All replicas that are waiting when a snapshot starts share that snapshot. It is sent in chunks, over
 connections that the data plane owns. The other replicas in the group can get at most
-`_MAX_UNSENT_BYTES` ahead of a slow replica, which is dropped if it reads nothing for
+`_UNSENT_BYTES_MAX` ahead of a slow replica, which is dropped if it reads nothing for
 `repl-timeout`.
 """
 
