@@ -18,8 +18,8 @@ from .protocol.core import Planner
 from .protocol.host import Settings
 from .protocol.messages import Identity, Probe, Undecided
 from .protocol.wire import MAX_STRING_CHARS, decode, to_json
-from .rules.model import NodeAvailability, Plan, PlanState
-from .rules.rules import PlannerInput, next_step
+from .rules.model import NodeAvailability, Plan, PlannerInput, PlanState
+from .rules.rules import next_step
 
 _PLANNER_DIRECTIVES: Final = (
     "cluster-announce-human-nodename",

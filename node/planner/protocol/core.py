@@ -15,8 +15,16 @@ from ....gossip.model.inputs import LinkId
 from ....gossip.protocol.messages import NodeId
 from ....slots.address import Address
 from ....slots.shape import AWAITS_RESTORE_WARNING, Shape
-from ..rules.model import FailedStep, Member, NodeAvailability, NodeReport, Plan, PlanState
-from ..rules.rules import PlannerInput, next_step
+from ..rules.model import (
+    FailedStep,
+    Member,
+    NodeAvailability,
+    NodeReport,
+    Plan,
+    PlannerInput,
+    PlanState,
+)
+from ..rules.rules import next_step
 from .consent import ConsentPromise, ConsentRound, has_consent, may_proceed_without_consent
 from .discovery import FAST_PROBE_INTERVAL_MS, IDLE_PROBE_INTERVAL_MS, Discovery
 from .host import LocalStatus, Peer, PlannerHost, Settings

@@ -9,13 +9,13 @@
   replace it, it stays in its shard.
 """
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterator
 from typing import Protocol
 
 from attrs import Factory, define
 
-from ....slots.shape import Shape, placement_penalty
-from .model import Member, NodeAvailability, Plan, natural_sort_key
+from ....slots.shape import placement_penalty
+from .model import Member, NodeAvailability, Plan, PlannerInput, natural_sort_key
 
 
 @define(eq=False)
@@ -98,17 +98,13 @@ class ShardRules(Protocol):
 class Layout:
     """One node's view of the cluster, interpreted according to the declared shape."""
 
-    def __init__(
-        self,
-        members: Iterable[Member],
-        shape: Shape,
-        retired_names: Collection[str],
-        rules: ShardRules,
-    ) -> None:
-        self.shape = shape
+    def __init__(self, view: PlannerInput, rules: ShardRules) -> None:
+        self.shape = view.shape
+        self.unassigned_slots = view.unassigned_slots
+        self.is_membership_stable = view.is_membership_stable
         self.shard_rules = rules
-        self._retired_names = frozenset(retired_names)
-        nodes = sorted(members, key=lambda node: (natural_sort_key(node.name), node.node_id))
+        self._retired_names = frozenset(view.retired_node_names)
+        nodes = sorted(view.members, key=lambda node: (natural_sort_key(node.name), node.node_id))
         self.nodes_by_id = {node.node_id: node for node in nodes}
         self.voters = [node for node in nodes if node.slots]
         #: Whether enough voters are reachable for an election. Without this check, a partitioned
@@ -128,12 +124,18 @@ class Layout:
         self.nodes_not_gone = [node for node in nodes if node.node_id not in self.gone_node_ids]
         usable = (node for node in self.nodes_not_gone if node.name and not self.is_retired(node))
         names = list(dict.fromkeys(node.name for node in usable))
-        self.node_names_needed_by_shape = set(names[: shape.node_count])
+        self.node_names_needed_by_shape = set(names[: self.shape.node_count])
         self.shards = {node.node_id: Shard(node) for node in nodes if node.is_primary}
         self._shard_of: dict[str, Shard] = {}
         for node in self.nodes_not_gone:
             self._add_to_shard(node)
         self.shards_to_keep = self._choose_shards_to_keep()
+        #: The shards that have slots, but whose primary is gone.
+        self.shards_without_primary = [
+            shard
+            for shard in self.shards.values()
+            if shard.primary.slots and shard.primary.node_id in self.gone_node_ids
+        ]
 
     def _add_to_shard(self, node: Member) -> None:
         # An unresponsive replica may still refer to a primary that has since become a replica.

@@ -6,7 +6,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from ....slots.history import History
-from ....slots.shape import DurableMembership, Location
+from ....slots.shape import DurableMembership, Location, Shape
 from ....slots.slotset import SlotSet
 
 _DIGITS_PATTERN: Final = re.compile(r"([0-9]+)")
@@ -145,6 +145,17 @@ class Member(NamedTuple):
     def display_name(self) -> str:
         """The name to show in messages."""
         return self.name or self.node_id[:8]
+
+
+class PlannerInput(NamedTuple):
+    """The complete input to `next_step`."""
+
+    members: tuple[Member, ...]
+    shape: Shape
+    unassigned_slots: SlotSet = SlotSet()
+    #: Whether no node has been missing for two node timeouts.
+    is_membership_stable: bool = True
+    retired_node_names: tuple[str, ...] = ()
 
 
 class Step(NamedTuple):

@@ -38,7 +38,7 @@ def _beneficial_replica_swaps(layout: Layout) -> Iterator[tuple[Shard, Member, S
 
 
 def plan_replica_swaps(layout: Layout) -> CandidatePlans:
-    """Start a replica swap between two shards; `_plan_adding_missing_replicas` completes it.
+    """Start a replica swap between two shards; `plan_adding_missing_replicas` completes it.
 
     A swap takes two full syncs, and a shard with a single copy would not survive the loss of a disk
     during that time. If neither shard has a third copy, a spare joins one of them first. Without a

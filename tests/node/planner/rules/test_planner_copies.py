@@ -7,13 +7,20 @@ from typing import Any
 import pytest
 
 from clustrio.node.planner.rules.layout import Layout
-from clustrio.node.planner.rules.model import Member, NodeAvailability, NodeReport, Plan, PlanState
+from clustrio.node.planner.rules.model import (
+    Member,
+    NodeAvailability,
+    NodeReport,
+    Plan,
+    PlannerInput,
+    PlanState,
+)
 from clustrio.node.planner.rules.newest_data import (
     maybe_blocked_by_missing_nodes,
     maybe_node_with_newest_data,
 )
 from clustrio.node.planner.rules.non_durable import plan_succession
-from clustrio.node.planner.rules.rules import PlannerInput, _shard_rules
+from clustrio.node.planner.rules.rules import _shard_rules
 from clustrio.slots.history import BranchTip, History
 from clustrio.slots.shape import Shape
 from clustrio.slots.slotset import SlotSet
@@ -83,7 +90,8 @@ def test_planner_can_promote_in_sync_replica_of_never_written_shard() -> None:
 
 def maybe_blocked_plan(*nodes: Member) -> Plan | None:
     shape = Shape(1, len(nodes) - 1)
-    layout = Layout(nodes, shape, (), _shard_rules(PlannerInput(nodes, shape)))
+    view = PlannerInput(nodes, shape)
+    layout = Layout(view, _shard_rules(view))
     return maybe_blocked_by_missing_nodes(layout, layout.shards["primary"])
 
 
@@ -144,7 +152,8 @@ def test_restarted_replica_does_not_take_over_while_its_sibling_is_loading() -> 
     )
     nodes = (silent(primary()), restarted, loading)
     shape = Shape(1, 2)
-    layout = Layout(nodes, shape, (), _shard_rules(PlannerInput(nodes, shape)))
+    view = PlannerInput(nodes, shape)
+    layout = Layout(view, _shard_rules(view))
     plan = plan_succession(layout, layout.shards["primary"])
     assert plan.state is PlanState.WAITING
     assert plan.reason.endswith("may have the data of primary")

@@ -11,11 +11,13 @@ from clustrio.node.planner.rules.model import (
     NodeAvailability,
     NodeReport,
     Plan,
+    PlannerInput,
     PlanState,
     Step,
     StepKind,
 )
-from clustrio.node.planner.rules.rules import SLOTS_PER_STEP, PlannerInput, next_step
+from clustrio.node.planner.rules.reshaping import SLOTS_PER_STEP
+from clustrio.node.planner.rules.rules import next_step
 from clustrio.slots.plan_create import slot_ranges
 from clustrio.slots.shape import DurableMembership, Location, Shape
 from clustrio.slots.slotset import SlotSet
