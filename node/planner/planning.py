@@ -67,7 +67,7 @@ class NodePlanning:
         planner = Planner(
             self._host, self._settings(), self._host.load_declaration(), now_ms, self._compute_plan
         )
-        self._host.on_seeds_resolved = planner.discovery.on_addresses_resolved
+        self._host.on_seeds_resolved = planner.discovery.prober.on_addresses_resolved
         return planner
 
     def _compute_plan(self, view: PlannerInput) -> Plan:

@@ -26,7 +26,7 @@ from ..rules.model import (
 )
 from ..rules.rules import next_step
 from .consent import ConsentPromise, ConsentRound, has_consent, may_proceed_without_consent
-from .discovery import FAST_PROBE_INTERVAL_MS, IDLE_PROBE_INTERVAL_MS, Discovery
+from .discovery import Discovery
 from .host import LocalStatus, Peer, PlannerHost, Settings
 from .messages import (
     Consent,
@@ -40,6 +40,7 @@ from .messages import (
     Status,
     WhoIsSilent,
 )
+from .probing import FAST_PROBE_INTERVAL_MS, IDLE_PROBE_INTERVAL_MS
 from .records import ManualChange, SkippedStep, StepAttempts
 
 #: How long planning is paused after a client changes the cluster manually.
@@ -109,7 +110,7 @@ class Planner:
 
     def configure(self, settings: Settings) -> None:
         self._settings = settings
-        self.discovery.settings = settings
+        self.discovery.prober.settings = settings
 
     def set_shape(self, shape: Shape | None) -> bool:
         """Set the shape (CLUSTER SHAPE). Return False if this node has no cluster yet."""
@@ -261,7 +262,7 @@ class Planner:
 
         Every step is preceded by one of those events, so statuses are current when it matters.
         """
-        if self.discovery.has_pending_work or self.declaration is None:
+        if self.discovery.prober.has_pending_work or self.declaration is None:
             return now
         if self.plan.state in _IDLE_STATES and not self._absent_ids:
             return now + _IDLE_SLEEP_MS
@@ -300,7 +301,7 @@ class Planner:
     def _initialize_declaration(self, local: LocalStatus, now: int) -> None:
         node_id = self._host.node_id
         if self._is_unconfigured(local, self._peer_list):
-            found = self.discovery.join_or_create_cluster(now)
+            found = self.discovery.joiner.join_or_create_cluster(now)
             if isinstance(found, Plan):
                 self.plan = found
             else:
@@ -484,7 +485,7 @@ class Planner:
         if not (
             is_due
             or (
-                self.discovery.has_pending_work
+                self.discovery.prober.has_pending_work
                 and now - self._last_discovery_at >= _DISCOVERY_INTERVAL_MS
             )
         ):

@@ -88,7 +88,7 @@ class PlannerHost(Protocol):
     def unassigned_slots(self) -> SlotSet: ...
 
     def resolve_seeds(self) -> None:
-        """Resolve the `cluster-join` host names, then call `Discovery.on_addresses_resolved`."""
+        """Resolve the `cluster-join` host names, then call `Prober.on_addresses_resolved`."""
 
     def probe(self, address: Address, probe: Probe, timeout_ms: int) -> None:
         """Send a probe over a new connection, and pass the answer to `Discovery.on_probe_reply`."""

@@ -5,13 +5,10 @@ from typing import Final, cast
 
 from clustrio.node.planner.protocol.consent import ConsentPromise
 from clustrio.node.planner.protocol.core import Planner
-from clustrio.node.planner.protocol.discovery import (
-    IDLE_PROBE_INTERVAL_MS,
-    SPLIT_CLUSTER_CONFIRM_MS,
-    Discovery,
-)
+from clustrio.node.planner.protocol.discovery import SPLIT_CLUSTER_CONFIRM_MS, Discovery
 from clustrio.node.planner.protocol.host import PlannerHost, Settings
 from clustrio.node.planner.protocol.messages import Declaration, Probe, Status
+from clustrio.node.planner.protocol.probing import IDLE_PROBE_INTERVAL_MS
 from clustrio.node.planner.rules.model import NodeReport
 from clustrio.slots.address import Address
 from clustrio.slots.shape import Shape
@@ -63,7 +60,7 @@ class TwoClusters:
         for _ in range(duration_ms // 1000):
             self.now += 1000
             for ours, search in nodes:
-                search.on_addresses_resolved(
+                search.prober.on_addresses_resolved(
                     [Address(host, 1) for host in names[ours.author_id]], ""
                 )
                 search.discover_members(ours, {}, (), IDLE_PROBE_INTERVAL_MS, self.now)

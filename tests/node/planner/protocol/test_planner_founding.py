@@ -32,10 +32,10 @@ def discover(*, running: int, listed: int) -> dict[str, Declaration]:
             node_id=name, probe=partial(probe, name), create_cluster=lambda _: None
         )
         nodes[name] = Discovery(host, ConsentPromise(), Settings(name, Shape(3, 1), 2_000, 300_000))
-        nodes[name].on_addresses_resolved([Address(each, 1) for each in names], "")
+        nodes[name].prober.on_addresses_resolved([Address(each, 1) for each in names], "")
     for now in range(0, 8_000, 500):
         for name, node in reversed(nodes.items()):
-            found = None if name in joined else node.join_or_create_cluster(now)
+            found = None if name in joined else node.joiner.join_or_create_cluster(now)
             if isinstance(found, Declaration):
                 joined[name] = found
     return joined

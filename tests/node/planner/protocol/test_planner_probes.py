@@ -3,9 +3,10 @@
 from typing import Final
 
 from clustrio.node.planner.protocol.consent import ConsentPromise
-from clustrio.node.planner.protocol.discovery import FAST_PROBE_INTERVAL_MS, Discovery
+from clustrio.node.planner.protocol.discovery import Discovery
 from clustrio.node.planner.protocol.host import Settings
 from clustrio.node.planner.protocol.messages import Declaration, Identity, Probe
+from clustrio.node.planner.protocol.probing import FAST_PROBE_INTERVAL_MS
 from clustrio.slots.address import Address
 from clustrio.slots.shape import Shape
 
@@ -34,7 +35,7 @@ class Prober:
             create_cluster=self.created_clusters.append,
         )
         self.search = Discovery(host, ConsentPromise(), Settings("a", Shape(1, 1), 8_000, 300_000))
-        self.search.on_addresses_resolved([OWN_ADDRESS, PEER_ADDRESS], "")
+        self.search.prober.on_addresses_resolved([OWN_ADDRESS, PEER_ADDRESS], "")
         self.search.on_probe_reply("a", OWN_ADDRESS, Identity(0, "a", declaration), 0)
 
     def _probe(self, address: Address, probe: Probe, timeout_ms: int) -> None:
@@ -54,7 +55,7 @@ class Prober:
             if self.declaration is not None:
                 self.search.discover_members(self.declaration, {}, (), FAST_PROBE_INTERVAL_MS, now)
             elif not self.created_clusters:
-                self.search.join_or_create_cluster(now)
+                self.search.joiner.join_or_create_cluster(now)
 
 
 def test_probe_retry_interval_doubles_up_to_node_timeout() -> None:

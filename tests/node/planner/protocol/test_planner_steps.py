@@ -57,7 +57,7 @@ def test_only_an_empty_node_joins_a_shard_without_consent() -> None:
 
 def test_saved_shape_outranks_the_command_line_and_the_number_of_addresses() -> None:
     planner, _ = start_planner()
-    planner.discovery.on_addresses_resolved([Address("a", 1), Address("b", 1)], "")
+    planner.discovery.prober.on_addresses_resolved([Address("a", 1), Address("b", 1)], "")
     planner.tick(0)
     assert planner.declaration == SAVED
 
