@@ -34,11 +34,11 @@ class ShutdownHandover:
     def set_stopping(self, *, is_stopping: bool) -> None:
         """Record that a shutdown has started or was canceled."""
         self._chosen_replica = None
-        self._cluster.durable_shard.set_stopping(is_stopping=is_stopping)
+        self._cluster.durable_shard.leadership.set_stopping(is_stopping=is_stopping)
 
     def may_stop(self) -> bool:
         """Return whether this node can stop without affecting the primary of a durable shard."""
-        return self._cluster.durable_shard.may_stop
+        return self._cluster.durable_shard.leadership.may_stop
 
     def hand_over(self, current: Sequence[ConnectedReplica]) -> bool:
         """Advance the handover. Return False if there is no successor.
@@ -46,7 +46,7 @@ class ShutdownHandover:
         `current` lists the replicas that are fully caught up.
         """
         if self._cluster.durable_shard.controls_replication_role:
-            return self._cluster.durable_shard.hand_over_leadership()
+            return self._cluster.durable_shard.leadership.hand_over()
         now_ms = self._context.clock.monotonic_ms
         if self._chosen_replica in self._replication.replicas:
             self._replica_last_seen_ms = now_ms

@@ -144,7 +144,7 @@ class ShardMembers:
         state = self._cluster.core.view
         if state.manual_failover is not None and state.manual_failover.replica_id is not None:
             # A manual failover to this replica is in progress, and clients are paused.
-            shard.resign(state.manual_failover.replica_id)
+            shard.leadership.resign(state.manual_failover.replica_id)
             return
         my_slots = state.myself.slot_mask
         served = shard.served_slots
@@ -344,7 +344,7 @@ class ShardMembers:
         shard = self._shard
         config = shard.latest_shard_record
         leaving = sorted(self._unexpired_requests(self._planner_removal_requests, 2))
-        known = DurableMembership(shard.shard_id, is_leaderless=shard.is_leaderless)
+        known = DurableMembership(shard.shard_id, is_leaderless=shard.leadership.is_leaderless)
         if config is None:
             return known._replace(non_member_replica_ids=tuple(leaving))
         is_certain = shard.member is not None and shard.member.is_config_committed
