@@ -7,25 +7,8 @@ planner, never for being down.
 
 from typing import Final
 
-from ...gossip.model.commands import (
-    AddSlots,
-    BecomeShardPrimary,
-    CommandResult,
-    DelSlots,
-    Done,
-    Failover,
-    FlushSlots,
-    FollowShardPrimary,
-    ForgetNode,
-    Refused,
-    Replicate,
-    Request,
-    Reset,
-    SetSlotImporting,
-    SetSlotMigrating,
-    SetSlotNode,
-)
-from ...gossip.model.state import Node, slots_in
+from ...gossip.model.commands import BecomeShardPrimary, FollowShardPrimary
+from ...gossip.model.state import Node
 from ...gossip.protocol.messages import NodeFlag, NodeId
 from ...slots.shape import DurableMembership, Location, placement_penalty
 from ..dispatch.context import NodeContext
@@ -36,7 +19,6 @@ from .raft.membership_changes import (
     MEMBER_STILL_REACHABLE_ERROR,
     AddMember,
     AddShardSlots,
-    ReleaseDisputedSlots,
     RemoveMember,
     SetWitness,
     ShardChange,
@@ -53,10 +35,13 @@ _WITNESS_REQUEST_INTERVAL_TICKS: Final = 5
 _WITNESS_DELAY_AFTER_FORGET_TICKS: Final = 300
 #: Planner requests expire after a few node timeouts. This is the minimum timeout used for that.
 _PLANNER_REQUEST_MIN_TIMEOUT_MS: Final = 2_000
-_ATOMIC_MIGRATION_ONLY_MESSAGE: Final = (
-    "This shard is durable, so its slots can only be migrated atomically: use CLUSTER "
-    "MIGRATESLOTS, or 'clustrio cluster reshard'"
-)
+_WITNESS_REQUEST_TIMEOUTS: Final = 1
+#: A request to release a member ends in stages: first it no longer counts as pending, and then the
+#: member is no longer reported as released. Only after that may it be added again, because a node
+#: may leave up to half a timeout after the planner last saw it as released.
+_RELEASE_PENDING_TIMEOUTS: Final = 1
+_RELEASE_REPORTED_TIMEOUTS: Final = 2
+_RELEASE_ENFORCED_TIMEOUTS: Final = 3
 
 
 class ShardMembers:
@@ -113,7 +98,7 @@ class ShardMembers:
         shard = self._shard
         others = [each for each in config.members if each != self._cluster.core.node_id]
         if config.witness is not None:
-            self._change_membership(SetWitness(None), "the witness was removed")
+            self._dismiss_witness()
         elif others:
             self._remove_member(others[0])
         elif shard.member is not None and shard.member.is_config_committed:
@@ -124,7 +109,7 @@ class ShardMembers:
             shard.leave_and_disable_durable_mode()
 
     def on_tick(self) -> None:
-        """Make the next pending membership change, if any."""
+        """Make the most urgent pending change. A shard only allows one at a time."""
         self._tick_count += 1
         shard = self._shard
         config = shard.latest_shard_record
@@ -147,23 +132,13 @@ class ShardMembers:
             shard.leadership.resign(state.manual_failover.replica_id)
             return
         my_slots = state.myself.slot_mask
-        served = shard.served_slots
-        is_unknown = served & ~my_slots or state.myself.is_replica
-        if is_unknown and shard.has_leader_lease() and member.is_config_committed:
-            # The bus doesn't assign these slots to this elected primary yet: they are new, or
-            # another node claims them.
-            for owner in [
-                each for each in state.slot_owners.values() if each.slot_mask & served & ~my_slots
-            ]:
-                shard.driver.check_for_disputed_slots(owner.node_id)
-            self._cluster.run_command(BecomeShardPrimary(served, shard.shard_id))
+        is_unknown_on_bus = shard.served_slots & ~my_slots or state.myself.is_replica
+        if is_unknown_on_bus and shard.has_leader_lease() and member.is_config_committed:
+            self._claim_slots_on_bus()
             return
         self._pending_added_slots &= my_slots & ~config.owned_and_handover_slots
-        if self._pending_added_slots:
-            self._change_membership(
-                AddShardSlots(self._pending_added_slots),
-                f"{self._pending_added_slots.bit_count()} slots were added",
-            )
+        if slots := self._pending_added_slots:
+            self.apply_change(AddShardSlots(slots), f"{slots.bit_count()} slots were added")
             return
         if any(
             self._advance_member_removal(each)
@@ -173,8 +148,24 @@ class ShardMembers:
             return
         if any(map(self._update_replica_membership, state.replicas_of(state.myself))):
             return
-        if len(config.members) == 2 and self._tick_count >= self._no_witness_until_tick:
-            self._appoint_or_replace_witness(config, is_urgent=member.has_stopping_member)
+        if len(config.members) != 2 or self._tick_count < self._no_witness_until_tick:
+            return
+        # A member that is shutting down only waits for a witness to respond.
+        is_urgent = member.has_stopping_member
+        if config.witness is None:
+            self._find_witness(config, is_urgent=is_urgent)
+        else:
+            self._dismiss_witness_if_needed(config.witness.node_id, is_urgent=is_urgent)
+
+    def _claim_slots_on_bus(self) -> None:
+        """Announce this primary's slots, which are new to the bus or claimed by another node."""
+        shard = self._shard
+        state = self._cluster.core.view
+        served = shard.served_slots
+        missing = served & ~state.myself.slot_mask
+        for owner in [each for each in state.slot_owners.values() if each.slot_mask & missing]:
+            shard.driver.check_for_disputed_slots(owner.node_id)
+        self._cluster.run_command(BecomeShardPrimary(served, shard.shard_id))
 
     def _report_primary_to_gossip(self, state: MemberState) -> None:
         """Update the gossip core with the primary that this node replicates from."""
@@ -218,45 +209,40 @@ class ShardMembers:
         if is_member:
             return False
         text = f"{self._cluster.describe_node(node_id)} is a member"
-        rejection_reason = self._change_membership(AddMember(node_id), text)
+        rejection_reason = self.apply_change(AddMember(node_id), text)
         # The witness itself may have become a replica.
         if rejection_reason == DISMISS_WITNESS_FIRST_ERROR or node_id in config.voters:
-            rejection_reason = self._change_membership(SetWitness(None), "the witness was removed")
+            rejection_reason = self._dismiss_witness()
         return rejection_reason is None
 
     def _remove_member(self, node_id: NodeId) -> str | None:
         text = f"{self._cluster.describe_node(node_id)} is no longer a member"
-        return self._change_membership(RemoveMember(node_id), text)
+        return self.apply_change(RemoveMember(node_id), text)
 
     def _advance_member_removal(self, node_id: NodeId) -> bool:
         """Take the next step toward removing a member. Return whether a change was made."""
         rejection_reason = self._remove_member(node_id)
         if rejection_reason == MEMBER_STILL_REACHABLE_ERROR:
-            rejection_reason = self._change_membership(SetWitness(None), "the witness was removed")
+            rejection_reason = self._dismiss_witness()
         self.last_planner_rejection_reason = rejection_reason or ""
         return rejection_reason is None
 
-    def _appoint_or_replace_witness(self, config: ShardConfig, *, is_urgent: bool) -> None:
-        """Appoint a witness, or replace it if necessary.
+    def _dismiss_witness_if_needed(self, witness_id: NodeId, *, is_urgent: bool) -> None:
+        """Dismiss a witness that has failed, or whose requested replacement has accepted."""
+        node = self._cluster.core.view.nodes.get(witness_id)
+        requested = self._planner_witness_requests
+        if node is None or node.is_failed or (is_urgent and node.inbound_link is None):
+            self.apply_change(SetWitness(None), "the witness has failed and was removed")
+        elif witness_id in requested:
+            requested.clear()
+        elif not self._shard.bus.nodes_offering_to_witness.isdisjoint(requested):
+            self.last_planner_rejection_reason = self._dismiss_witness() or ""
 
-        `is_urgent` means that the other member is shutting down and is only waiting for a witness
-        to respond.
-        """
+    def _find_witness(self, config: ShardConfig, *, is_urgent: bool) -> None:
+        """Appoint the best node that has offered to be the witness, or ask for offers."""
         state = self._cluster.core.view
-        witness = config.witness
         offers = self._shard.bus.nodes_offering_to_witness
         requested = self._planner_witness_requests
-        if witness is not None:
-            node = state.nodes.get(witness.node_id)
-            if node is None or node.is_failed or (is_urgent and node.inbound_link is None):
-                self._change_membership(SetWitness(None), "the witness has failed and was removed")
-            elif witness.node_id in requested:
-                requested.clear()
-            elif not offers.isdisjoint(requested):
-                self.last_planner_rejection_reason = (
-                    self._change_membership(SetWitness(None), "the witness was removed") or ""
-                )
-            return
         nodes = [
             node
             for node in state.other_members()
@@ -273,14 +259,18 @@ class ShardMembers:
         nodes.sort(key=cost)
         if best := next((node.node_id for node in nodes if node.node_id in offers), None):
             text = f"{self._cluster.describe_node(best)} is now the witness"
-            if self._change_membership(SetWitness(best), text) is None:
+            if self.apply_change(SetWitness(best), text) is None:
                 offers.clear()
         elif is_urgent or self._tick_count >= self._next_witness_request_tick:
             self._next_witness_request_tick = self._tick_count + _WITNESS_REQUEST_INTERVAL_TICKS
             for node in nodes[:_MAX_WITNESS_REQUESTS]:
                 self._shard.bus.send(node.node_id, WitnessWanted())
 
-    def _change_membership(self, change: ShardChange, text: str) -> str | None:
+    def _dismiss_witness(self) -> str | None:
+        return self.apply_change(SetWitness(None), "the witness was removed")
+
+    def apply_change(self, change: ShardChange, text: str) -> str | None:
+        """Append a shard record and log `text`, or return the reason why that is rejected."""
         rejection_reason = self._shard.driver.change_membership(change)
         if rejection_reason is None:
             self._log.notice(f"Durable shard: {text}.")
@@ -314,15 +304,15 @@ class ShardMembers:
     def _expire_planner_requests(self) -> None:
         if self._planner_witness_requests:
             self._planner_witness_requests = self._unexpired_requests(
-                self._planner_witness_requests, 1
+                self._planner_witness_requests, _WITNESS_REQUEST_TIMEOUTS
             )
         if self._planner_removal_requests:
             state = self._cluster.core.view
             config = self._shard.latest_shard_record
             present = [node.node_id for node in state.replicas_of(state.myself)]
             present += config.members if config else ()
-            # A node may leave up to half a timeout after the planner last saw it as released.
-            recent = self._unexpired_requests(self._planner_removal_requests, 3)
+            requests = self._planner_removal_requests
+            recent = self._unexpired_requests(requests, _RELEASE_ENFORCED_TIMEOUTS)
             self._planner_removal_requests = {
                 each: at for each, at in recent.items() if each in present
             }
@@ -334,16 +324,17 @@ class ShardMembers:
         config = self._shard.latest_shard_record
         if member is None or config is None or not self._shard.is_primary:
             return False
-        is_due = any(
-            each in config.members
-            for each in self._unexpired_requests(self._planner_removal_requests, 1)
-        )
+        requests = self._planner_removal_requests
+        pending = self._unexpired_requests(requests, _RELEASE_PENDING_TIMEOUTS)
+        is_due = any(each in config.members for each in pending)
         return is_due or bool(self._planner_witness_requests) or not member.is_config_committed
 
     def membership(self) -> DurableMembership:
+        """Return this node's view of its shard, for the planner."""
         shard = self._shard
         config = shard.latest_shard_record
-        leaving = sorted(self._unexpired_requests(self._planner_removal_requests, 2))
+        requests = self._planner_removal_requests
+        leaving = sorted(self._unexpired_requests(requests, _RELEASE_REPORTED_TIMEOUTS))
         known = DurableMembership(shard.shard_id, is_leaderless=shard.leadership.is_leaderless)
         if config is None:
             return known._replace(non_member_replica_ids=tuple(leaving))
@@ -359,118 +350,17 @@ class ShardMembers:
 
     # --- requests from operators ------------------------------------------------------------------
 
-    def maybe_handle_request(self, request: Request) -> CommandResult | None:
-        """Handle a request that behaves differently in a durable shard, or return None."""
-        shard = self._shard
-        config = shard.latest_shard_record
-        if not shard.is_durable_mode_on:
-            return None
-        match request:
-            case SetSlotMigrating() | SetSlotImporting() | SetSlotNode():
-                return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)
-            case AddSlots(slots) | DelSlots(slots):
-                requested = sum(1 << slot for slot in set(slots))
-                return self._maybe_handle_slot_request(
-                    requested, is_added=isinstance(request, AddSlots)
-                )
-            case FlushSlots() if config is not None and config.owned_and_handover_slots:
-                return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)
-            case Replicate() | Reset() if self._may_have_acknowledged_writes():
-                return Refused(
-                    "This node is a member of a durable shard that has slots. Run CLUSTER FORGET "
-                    "on its primary first, or use 'clustrio cluster del-node'"
-                )
-            case ForgetNode(node_id) if config is not None and node_id in config.members:
-                rejection_reason = self._try_forget_member(node_id)
-                return (
-                    None
-                    if rejection_reason is None
-                    else Refused(f"Can't forget this member: {rejection_reason}")
-                )
-            case Failover(takeover=True) if not shard.is_primary and config is not None:
-                self._log.warning(
-                    "Durable shard: CLUSTER FAILOVER TAKEOVER makes this node the only member. "
-                    "Acknowledged writes that only other nodes have are lost."
-                )
-                shard.driver.force_takeover(config.slots)
-                shard.driver.start_new_data_history()
-                return Done()
-            case Failover(force=True) if shard.member is not None:
-                shard.member.start_election(shard.read_monotonic_ms())
-        return None
+    def add_slots_later(self, slots: int) -> None:
+        """Add slots to the shard record on a later tick, if the bus has assigned them by then."""
+        self._pending_added_slots |= slots
 
-    def _maybe_handle_slot_request(self, slots: int, *, is_added: bool) -> CommandResult | None:
-        """Handle CLUSTER ADDSLOTS and DELSLOTS."""
-        shard = self._shard
-        config = shard.latest_shard_record
-        state = self._cluster.core.view
-        if not is_added and config is not None and slots & config.owned_and_handover_slots:
-            if not shard.is_primary or slots & ~(config.slots & ~shard.served_slots):
-                return Refused(_ATOMIC_MIGRATION_ONLY_MESSAGE)
-            rejection_reason = self._change_membership(
-                ReleaseDisputedSlots(slots), f"{slots.bit_count()} slots were removed"
-            )
-            return Done() if rejection_reason is None else Refused(rejection_reason)
-        if is_added and shard.is_primary and self._is_handover_to_forgotten_shard(slots):
-            rejection_reason = self._change_membership(
-                AddShardSlots(slots), f"{slots.bit_count()} offered slots were taken back"
-            )
-            return Done() if rejection_reason is None else Refused(rejection_reason)
-        # Tools reassign a lost primary's slots with DELSLOTS and ADDSLOTS. That is unsafe if its
-        # shard is durable, which the bus doesn't reveal, because the shard would keep the slots
-        # when it returns. ADDSLOTS would fail anyway, but it gets this message too because tools
-        # display its error.
-        owners = [each for each in state.slot_owners.values() if each.is_failing or not is_added]
-        taken = sum(each.slot_mask for each in owners if each is not state.myself)
-        if foreign := slots & taken & ~state.unclaimed_slots:
-            return Refused(
-                f"Slot {next(iter(slots_in(foreign)))} is already busy, and its shard may be "
-                "durable. If the shard is down, restart its nodes. If they are permanently lost, "
-                "remove each one with CLUSTER FORGET ('clustrio cluster del-node'), and try again"
-            )
-        if is_added and shard.is_primary:
-            self._pending_added_slots |= slots & ~state.assigned_slots
-        return None
-
-    def _is_handover_to_forgotten_shard(self, slots: int) -> bool:
-        """Return whether exactly these slots were offered to a shard that has no nodes left.
-
-        Only an operator may take them back, because that shard may have acknowledged writes.
-        """
-        config = self._shard.latest_shard_record
-        state = self._cluster.core.view
-        handover = None if config is None else config.handover
-        if handover is None or handover.slots != slots:
-            return False
-        return not any(
-            node.shard_id == handover.target_shard_id or node.slot_mask & slots
-            for node in state.other_nodes()
-        )
-
-    def leave_if_request_requires(self, request: Request) -> bool:
-        """Leave the shard if an accepted request requires it. Return whether the node left."""
-        if not (isinstance(request, Replicate | Reset) and self._shard.shard_id):
-            return False
-        # If the old shard still lists this node, it treats it as a member that lost its disk.
-        self._shard.leave_and_stay_durable()
-        return True
-
-    def _may_have_acknowledged_writes(self) -> bool:
-        """Return whether this node may have acknowledged writes to keys still in its shard."""
-        config = self._shard.latest_shard_record
-        if config is None or not self._shard.is_member:
-            return False
-        return (
-            bool(config.owned_and_handover_slots)
-            or self._shard.slots.migrations.is_any_migration_active
-        )
-
-    def _try_forget_member(self, node_id: NodeId) -> str | None:
+    def try_forget_member(self, node_id: NodeId) -> str | None:
+        """Remove a member for CLUSTER FORGET. Return the reason if that is rejected."""
         if not self._shard.is_primary:
             return "forget it on the primary of its durable shard first"
         rejection_reason = self._remove_member(node_id)
         if rejection_reason == MEMBER_STILL_REACHABLE_ERROR:
             self._no_witness_until_tick = self._tick_count + _WITNESS_DELAY_AFTER_FORGET_TICKS
-            rejection_reason = self._change_membership(SetWitness(None), "the witness was removed")
+            rejection_reason = self._dismiss_witness()
             return rejection_reason or "the witness had to be removed first; try again"
         return rejection_reason
