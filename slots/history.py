@@ -7,7 +7,8 @@ has from one branch, and a *history* is the list of a copy's tips, oldest first:
            \\
     B:      700 -- y --- 800    B's history: x at 700, y at 800
 
-Neither copy covers the other. B has the greater rank, and they share the writes up to offset 700.
+A copy *covers* another if it has all of its writes. Here, neither copy covers the other. B has the
+greater rank, and they share the writes up to offset 700.
 
 Offsets are those of the replication stream, so they increase along a history. A node that is
 writing or receiving a branch has a *lineage*: a history whose last tip has the offset

@@ -1,6 +1,6 @@
 """Input events for `GossipCore.step`, and the core's interface to local data.
 
-All other input reaches the core via `tick` or `command`.
+All other input reaches the core via `tick` or `run_command`.
 """
 
 from typing import Protocol, TypeAlias

@@ -35,6 +35,7 @@ _WITNESS_REQUEST_INTERVAL_TICKS: Final = 5
 _WITNESS_DELAY_AFTER_FORGET_TICKS: Final = 300
 #: Planner requests expire after a few node timeouts. This is the minimum timeout used for that.
 _PLANNER_REQUEST_MIN_TIMEOUT_MS: Final = 2_000
+#: How many of those timeouts a request for a witness lasts.
 _WITNESS_REQUEST_TIMEOUTS: Final = 1
 #: A request to release a member ends in stages: first it no longer counts as pending, and then the
 #: member is no longer reported as released. Only after that may it be added again, because a node

@@ -3,7 +3,7 @@
 The protocol never causes such a conflict, but an operator can: shard A is down, its nodes are
 removed with CLUSTER FORGET, its slots are added to B, and then A rejoins. Each shard has
 acknowledged writes that the other is missing, so neither may win automatically. Both stop serving
-the slots until an operator removes them from one shard (`changes.ReleaseDisputedSlots`).
+the slots until an operator removes them from one shard (`ReleaseDisputedSlots`).
 
 Both primaries repeat their claims, and a conflict expires after the timeout T without a claim. A
 delayed claim that was sent before a handover therefore only pauses the slots temporarily.

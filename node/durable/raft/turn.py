@@ -93,7 +93,7 @@ Event = (
 class Outputs:
     """The actions that the caller must perform, in this order."""
 
-    #: State to write to disk and fsync. If `syncs` has just been set, fsync the log as well.
+    #: State to write to disk and fsync. If `requires_fsync` is newly set, fsync the log too.
     state_to_save: HardState | None = None
     events: tuple[Event, ...] = ()
     messages_to_send: tuple[Send, ...] = ()
@@ -137,7 +137,7 @@ class MemberTurn:
         return condition
 
     def jittered_deadline(self, divisor: int) -> int:
-        """Return a random time within the next `timeout_ms / share` milliseconds."""
+        """Return a random time within the next `timeout_ms / divisor` milliseconds."""
         return self.now + 1 + self.rng.randrange(max(1, self.state.timeout_ms // divisor))
 
     @property

@@ -100,7 +100,7 @@ def may_vote(witness_state: WitnessState, candidate: NodeId, appointed_in: Confi
 
 
 def is_current_appointment(witness_state: WitnessState, appointed_in: ConfigVersion) -> bool:
-    """Return whether `appointed_in_version` refers to the current appointment or a later one."""
+    """Return whether `appointed_in` refers to the current appointment or a later one."""
     return appointed_in >= witness_state.appointed_in_version
 
 
