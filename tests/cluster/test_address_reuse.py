@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from clustrio.tools.local.bootstrap import form_cluster, running_node_processes
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of
 
 from ..support.servers import client_of, start_clustrio
 from ..support.slot_moves import start_slot_migration, wait_for_migration_end
@@ -73,6 +73,6 @@ def test_slot_migration_fails_if_other_node_has_target_address() -> None:
         other,
     ):
         target.call("CONFIG", "SET", "cluster-announce-port", other.port)
-        wait_for(lambda: source.cluster_nodes()[target.node_id].address.port == other.port)
+        wait_for(lambda: cluster_nodes_of(source)[target.node_id].address.port == other.port)
         start_slot_migration(source, target, 0, 0)
         assert "Another node has taken" in str(wait_for_migration_end(source))

@@ -9,8 +9,7 @@ import pytest
 
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster, without_relay
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
@@ -28,14 +27,15 @@ FAR_FUTURE_MS = 9_000_000_000_000
 def nodes() -> Iterator[list[Node]]:
     # Relax the timeouts, so that a slow machine causes neither failovers nor command timeouts.
     options = {"extension-time-limit": "0"}
-    with LocalCluster(
-        2,
-        0,
-        mode=THREADS_MODE,
-        node_timeout_ms=LONG_NODE_TIMEOUT_MS,
-        like_redis=False,
-        options={**NO_FAST_FAILOVER, **options},
-        _internal=NO_RELAY_OPTIONS,
+    with without_relay(
+        LocalCluster(
+            2,
+            0,
+            mode=THREADS_MODE,
+            node_timeout_ms=LONG_NODE_TIMEOUT_MS,
+            like_redis=False,
+            options={**NO_FAST_FAILOVER, **options},
+        )
     ) as cluster:
         yield cluster.nodes
 

@@ -8,7 +8,7 @@ from clustrio.tools.local.bootstrap import (
     wait_for_agreement,
     wait_until_ready,
 )
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of
 
 from ..support.redis_cli import redis_cli, reshard
 
@@ -43,8 +43,8 @@ def test_redis_cli_creates_checks_and_reshards_six_primaries() -> None:
         source, target = nodes[0].node_id, nodes[5].node_id
         reshard(nodes[1], nodes[0], nodes[5], 20)
         assert_cluster_check_passes(nodes)
-        assert nodes[2].cluster_nodes()[target].slots.ranges()[0] == (0, 19)
-        assert nodes[0].cluster_nodes()[source].slots.text() == "20-2730"
+        assert cluster_nodes_of(nodes[2])[target].slots.ranges()[0] == (0, 19)
+        assert cluster_nodes_of(nodes[0])[source].slots.text() == "20-2730"
 
 
 def test_redis_cli_creates_and_checks_three_shards_with_replicas() -> None:
@@ -56,7 +56,7 @@ def test_redis_cli_creates_and_checks_three_shards_with_replicas() -> None:
         checked = redis_cli("--cluster", "check", nodes[0].address)
         assert checked.count("additional replica(s)") == 3
         assert redis_cli("--cluster", "info", nodes[4].address).count("slots | 1 slaves") == 3
-        lines = nodes[0].cluster_nodes()
+        lines = cluster_nodes_of(nodes[0])
         primaries = {key for key, line in lines.items() if not line.is_replica}
         followed = {line.primary_id for line in lines.values() if line.is_replica}
         assert followed == primaries

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of
 
 from ..support.admin_commands import run_admin
 from ..support.waiting import wait_for
@@ -31,7 +31,7 @@ def values_by_database(node: Node) -> list[object]:
     """Return the key's value in each database of a primary or replica."""
     found: list[object] = []
     for database in DATABASES:
-        with closing(node.connect(database)) as connection:
+        with closing(internals_of(node).connect(database)) as connection:
             connection.call("READONLY")
             found.append(connection.call("GET", KEY))
     return found
@@ -43,7 +43,7 @@ def test_keys_keep_their_database_across_migration_replication_and_restart(
     slot = key_slot(KEY.encode())
     owner = cluster.primary_of(KEY)
     for database in DATABASES:
-        with closing(owner.connect(database)) as connection:
+        with closing(internals_of(owner).connect(database)) as connection:
             connection.call("SET", KEY, database)
     expected = [str(database).encode() for database in DATABASES]
     assert values_by_database(owner) == expected

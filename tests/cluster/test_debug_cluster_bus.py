@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.cluster_client.nodes import FAIL, PFAIL
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of
 from clustrio.tools.local.views import wait_while_pending
 
 pytestmark = pytest.mark.slow
@@ -26,7 +26,7 @@ def nodes(request: pytest.FixtureRequest) -> Iterator[list[Node]]:
 
 
 def health_mismatch(observer: Node, node_id: str, *expected: str) -> str:
-    health = observer.cluster_nodes()[node_id].failure_flag
+    health = cluster_nodes_of(observer)[node_id].failure_flag
     return "" if health in expected else f"it is {health!r}"
 
 
@@ -91,7 +91,7 @@ def test_debug_pause_cron_suspends_failure_detection(nodes: list[Node]) -> None:
     wait_while_pending(
         "suspected by one", partial(health_mismatch, observer, victim_id, PFAIL), nodes
     )
-    assert idle.cluster_nodes()[victim_id].failure_flag == ""
+    assert cluster_nodes_of(idle)[victim_id].failure_flag == ""
     idle.call("DEBUG", "PAUSE-CRON", 0)
     for node in (observer, idle):
         wait_while_pending("failed", partial(health_mismatch, node, victim_id, FAIL), nodes)

@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from clustrio import LocalCluster
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of, internals_of
 
 from ..support.raw import integer
 from ..support.servers import client_of, start_clustrio, start_redis
@@ -90,7 +90,7 @@ def test_durable_primary_at_maxclients_admits_members_or_steps_down(cluster: Loc
     with ExitStack() as stack:
 
         def is_admitted(source: str) -> bool:
-            address = "127.0.0.1", first.launch_plan.ports.port
+            address = "127.0.0.1", internals_of(first).plan.ports.port
             client = stack.enter_context(socket.create_connection(address, 120, (source, 0)))
             client.sendall(b"PING\r\n")
             with suppress(ConnectionResetError):
@@ -118,7 +118,9 @@ def test_durable_shard_fails_over_in_mixed_cluster_and_rejects_redis_replica() -
         replica.call("CLUSTER", "FAILOVER")
         # All nodes accept the winner of an election in which they had no vote.
         wait_for(
-            lambda: all(node.cluster_nodes()[primary.node_id].primary_id for node in cluster.nodes)
+            lambda: all(
+                cluster_nodes_of(node)[primary.node_id].primary_id for node in cluster.nodes
+            )
         )
         assert durable_info(replica)["durable_term"] == "2"
         # A Redis node never gets the data of the shard.

@@ -12,7 +12,7 @@ import pytest
 
 from clustrio import LocalCluster
 from clustrio.tools.common.wire import Argument, LocalConnection, Reply, encode
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of
 
 from ..support.waiting import wait_for
 from .test_durable import DURABLE_OPTIONS, durable_info, primary_of, wait_for_members_in_sync
@@ -86,7 +86,7 @@ def test_durable_members_and_their_aofs_have_same_data_after_random_writes(
 ) -> None:
     primary = primary_of(cluster)
     random = Random(1)
-    with closing(primary.connect()) as caller:
+    with closing(internals_of(primary).connect()) as caller:
         for step in range(1500):
             requests = _random_requests(random)
             caller.send(*requests)
@@ -102,13 +102,13 @@ def test_durable_members_and_their_aofs_have_same_data_after_random_writes(
 
 def test_durable_writes_continue_when_either_replica_stalls(cluster: LocalCluster) -> None:
     primary, *replicas = cluster.nodes
-    with closing(primary.connect()) as caller:
+    with closing(internals_of(primary).connect()) as caller:
         for stalled, other in (replicas, replicas[::-1], replicas):
             increment_repeatedly(caller)
             stalled.pause()
             count = increment_repeatedly(caller)
             # This is the only replica that can have acknowledged the last write.
-            with closing(other.connect()) as reader:
+            with closing(internals_of(other).connect()) as reader:
                 reader.call("READONLY")
                 assert reader.call("GET", "n") == str(count).encode()
             stalled.resume()
@@ -121,7 +121,7 @@ def test_durable_reply_is_held_until_quorum_has_write(cluster: LocalCluster) -> 
     def holds(count: int) -> bool:
         return int(durable_info(primary)["durable_held_replies"]) == count
 
-    with closing(primary.connect()) as caller:
+    with closing(internals_of(primary).connect()) as caller:
         assert increment_repeatedly(caller) == 50
         for node in replicas:
             node.pause()

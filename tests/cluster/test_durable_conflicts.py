@@ -4,7 +4,7 @@ import pytest
 
 from clustrio import LocalCluster
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of
 
 from ..support.admin_commands import run_admin
 from ..support.waiting import wait_for
@@ -45,7 +45,7 @@ def test_slot_claimed_by_two_durable_shards_is_served_by_neither() -> None:
 
         # The shard that was presumed lost comes back.
         lost.restart()
-        ports = lost.launch_plan.ports
+        ports = internals_of(lost).plan.ports
         new_owner.call("CLUSTER", "MEET", lost.host, lost.port, ports.announced_bus_port)
         warning = "slots 8192-16383 also belong to"
         wait_for(lambda: all(warning in node.log() for node in cluster.nodes))

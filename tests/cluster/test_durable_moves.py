@@ -6,6 +6,7 @@ import pytest
 
 from clustrio import LocalCluster
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.local.node import cluster_nodes_of, myself_of
 
 from ..support.admin_commands import run_admin
 from ..support.slot_moves import import_like_redis_cli
@@ -37,7 +38,7 @@ def test_new_node_forms_durable_shard_when_it_receives_slots(cluster: LocalClust
     assert cluster.migrate(0, to=new) == 1
     assert new.call("GET", "{06S}") == b"value"
     assert durable_info(new)["durable_in_sync_members"] == "1"
-    wait_for(lambda: cluster.nodes[1].cluster_nodes()[new.node_id].slots)
+    wait_for(lambda: cluster_nodes_of(cluster.nodes[1])[new.node_id].slots)
     import_like_redis_cli(new, cluster.nodes[1], 0, 0)
     wait_for(lambda: cluster.nodes[1].serves(0))
     assert cluster.nodes[1].call("GET", "{06S}") == b"value"
@@ -50,7 +51,9 @@ def test_del_node_and_add_node_lose_no_writes_in_durable_cluster(replicas: int) 
     ) as cluster:
         wait_for_members_in_sync(cluster, 1 + replicas, has_witness=replicas == 1)
         first, second, third = cluster.nodes[:3]
-        replica = next(each for each in cluster.nodes if each.myself().primary_id == first.node_id)
+        replica = next(
+            each for each in cluster.nodes if myself_of(each).primary_id == first.node_id
+        )
         with list_append_workload(cluster.nodes, threads=4) as clients:
             clients.wait_for_more_steps(200)
             with pytest.raises(CallError, match="durable shard that has slots"):

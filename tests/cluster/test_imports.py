@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from clustrio import LocalCluster, NodeStartError, Server
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import without_relay
 
 from ..support.waiting import wait_for
 
@@ -36,9 +36,7 @@ def test_node_keeps_gossiping_during_slow_module_import(tmp_path: Path) -> None:
     extension.write_text(_SLOW_IMPORT_EXTENSION.format(began=str(began), go_on=str(go_on)))
     options = {"extension": str(extension)}
     with (
-        LocalCluster(
-            2, 0, mode="processes", options=options, _internal=NO_RELAY_OPTIONS
-        ) as cluster,
+        without_relay(LocalCluster(2, 0, mode="processes", options=options)) as cluster,
         ThreadPoolExecutor() as pool,
     ):
         busy, other = cluster.nodes

@@ -12,8 +12,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, network_of, without_relay
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
@@ -36,14 +35,15 @@ def two_shards(replicas: int, **options: str) -> Iterator[tuple[LocalCluster, in
     http_options = {"http-port": str(http.port), "cluster-announce-ip": "127.0.0.1"}
     extra = {0: {"cluster-forward": "yes"}, 1 + replicas: http_options}
     try:
-        with LocalCluster(
-            2,
-            replicas,
-            node_timeout_ms=LONG_NODE_TIMEOUT_MS,
-            like_redis=False,
-            options={**NO_FAST_FAILOVER, "cluster-secret": SECRET, **options},
-            extra_options=lambda node: extra.get(node.index, {}),
-            _internal=NO_RELAY_OPTIONS,
+        with without_relay(
+            LocalCluster(
+                2,
+                replicas,
+                node_timeout_ms=LONG_NODE_TIMEOUT_MS,
+                like_redis=False,
+                options={**NO_FAST_FAILOVER, "cluster-secret": SECRET, **options},
+                extra_options=lambda node: extra.get(node.index, {}),
+            )
         ) as cluster:
             for node in cluster:
                 node.call("ACL", "SETUSER", "app", "on", ">app-password", "~*canary", "+@all")
@@ -112,7 +112,7 @@ def test_request_on_per_user_link_is_redirected_instead_of_forwarded() -> None:
 def test_local_cluster_relay_identifies_signed_bus_links() -> None:
     options = {"cluster-secret": SECRET}
     with LocalCluster(2, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options) as cluster:
-        packets = cluster.relay.recent_bus_packet_endpoints
+        packets = network_of(cluster).relay.recent_bus_packet_endpoints
         wait_for(lambda: {(0, 1), (1, 0)} <= set(packets.copy()))
         assert set(packets.copy()) <= {(0, 1), (1, 0)}
 
@@ -204,8 +204,8 @@ def test_impostor_at_old_address_cannot_relay_handshake_to_primary() -> None:
     former = reserve_port()
     options = {"cluster-secret": SECRET}
     try:
-        with LocalCluster(
-            1, 1, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options, _internal=NO_RELAY_OPTIONS
+        with without_relay(
+            LocalCluster(1, 1, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options=options)
         ) as cluster:
             primary, replica = cluster.nodes
             primary.call("CONFIG", "SET", "cluster-announce-port", former.port)

@@ -9,8 +9,8 @@ import redis
 from redis.exceptions import AskError, MovedError
 
 from clustrio.slots.hashing import hash_tag_for_slot, key_slot
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
+from clustrio.tools.local.node import myself_of, reports_ok
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..support.admin_commands import run_admin
@@ -61,7 +61,7 @@ def test_fix_and_rebalance_work_while_primary_of_half_moved_slot_stays_dead(
         cluster.wait_for_ok()
         assert cluster.primary_of("b").call_list("MGET", *keys) == [key.encode() for key in keys]
         assert all(
-            abs(len(each.myself().slots) - 5461) <= 1 for each in cluster.current_primaries()
+            abs(len(myself_of(each).slots) - 5461) <= 1 for each in cluster.current_primaries()
         )
 
 
@@ -106,9 +106,11 @@ def interrupt_reshard(cluster: LocalCluster, victim_name: str, rng: Random) -> C
         victim = source if victim_name == "source" else target
         (successor,) = cluster.replicas_of(victim)
         cluster.kill(victim)
-    wait_for(lambda: successor.myself().slots)
+    wait_for(lambda: myself_of(successor).slots)
     cluster.restart(victim)
-    wait_for(lambda: all(node.is_ok() for node in cluster.nodes) and victim.myself().is_replica)
+    wait_for(
+        lambda: all(reports_ok(node) for node in cluster.nodes) and myself_of(victim).is_replica
+    )
     keys = [key for batch in batches for key in batch]
     found = Counter(unreadable=count_unreadable_keys(other.port, keys))
     found["runs with unreadable keys"] = found["unreadable"] > 0
@@ -130,14 +132,10 @@ def test_clustrio_serves_all_keys_after_a_crash_during_a_reshard(
     rng = Random(seed)
     total = Counter[str]()
     for _ in range(ROUNDS):
-        with LocalCluster(
-            3,
-            1,
-            mode="processes",
-            server=program,
-            like_redis=False,
-            options=NO_FAST_FAILOVER,
-            _internal=NO_RELAY_OPTIONS,
+        with without_relay(
+            LocalCluster(
+                3, 1, mode="processes", server=program, like_redis=False, options=NO_FAST_FAILOVER
+            )
         ) as cluster:
             total.update(interrupt_reshard(cluster, victim, rng))
     print(f"{server}, {ROUNDS} crashes of the {victim}: {dict(total)}")

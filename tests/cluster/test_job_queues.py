@@ -11,8 +11,7 @@ from typing import IO
 
 import pytest
 
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 
 from ..support.proxies import proxy_environment, running_proxy
 from .job_queues import LIBRARIES
@@ -47,7 +46,7 @@ def run_job_queues(directory: Path, *args: object) -> Iterator[IO[str]]:
 @pytest.mark.nightly
 def test_job_queue_libraries_survive_failover_behind_one_slot_proxy(tmp_path: Path) -> None:
     with (
-        LocalCluster(3, 1, node_timeout_ms=2000, _internal=NO_RELAY_OPTIONS) as cluster,
+        without_relay(LocalCluster(3, 1, node_timeout_ms=2000)) as cluster,
         running_proxy("--one-slot", "jobs", f"127.0.0.1:{cluster.nodes[0].port}") as port,
         ExitStack() as workers,
         run_job_queues(tmp_path, port) as results,

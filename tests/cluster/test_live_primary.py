@@ -27,8 +27,8 @@ from clustrio.tools.dev.workloads.outages import (
     wait_for_write,
 )
 from clustrio.tools.dev.workloads.production import production_cluster
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.cluster import LocalCluster, supervisor_of
+from clustrio.tools.local.node import Node, internals_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.posix, pytest.mark.nftables]
 
@@ -45,7 +45,7 @@ while now() < ends do end
 
 
 def call(node: Node, *args: Argument) -> None:
-    with closing(node.connect(timeout_s=120)) as connection:
+    with closing(internals_of(node).connect(timeout_s=120)) as connection:
         connection.call(*args)
 
 
@@ -53,8 +53,8 @@ def call(node: Node, *args: Argument) -> None:
 def stopped(cluster: LocalCluster, nodes: Sequence[Node]) -> Iterator[None]:
     with ExitStack() as stack:
         for node in nodes:
-            cluster.engine.pause(node.index)
-            stack.callback(cluster.engine.resume, node.index)
+            supervisor_of(cluster).engine.pause(node.index)
+            stack.callback(supervisor_of(cluster).engine.resume, node.index)
         yield
 
 
@@ -108,13 +108,13 @@ def connection_storm(cluster: LocalCluster, primary: Node) -> None:
     # After half the node timeout, the other nodes replace their links to the primary.
     for stall_s in (0, 0, 0, 10):
         with stopped(cluster, [primary] if stall_s else []), ExitStack() as stack:
-            for port in [primary.port, primary.launch_plan.ports.bus_port] * 1000:
+            for port in [primary.port, internals_of(primary).plan.ports.bus_port] * 1000:
                 stack.enter_context(sockets.start_attempt(primary.host, port, None))
             time.sleep(stall_s or 1)
 
 
 def busy_behind_firewall(cluster: LocalCluster, primary: Node) -> None:
-    with dropping_packets(f"tcp dport {primary.launch_plan.ports.bus_port} tcp flags syn"):
+    with dropping_packets(f"tcp dport {internals_of(primary).plan.ports.bus_port} tcp flags syn"):
         slow_command(cluster, primary)
 
 

@@ -11,7 +11,7 @@ import pytest
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of
 
 from .threads import WorkerThreads
 
@@ -80,7 +80,7 @@ class LargeReplyReaders(WorkerThreads):
 @pytest.mark.nightly
 def test_no_node_is_suspected_under_saturating_client_load() -> None:
     with running_node_processes(clustrio_count=3, timeout_ms=TIMEOUT_MS) as nodes:
-        tags = [hash_tag_for_slot(next(iter(node.myself().slots))).decode() for node in nodes]
+        tags = [hash_tag_for_slot(next(iter(myself_of(node).slots))).decode() for node in nodes]
         suspicions: list[str] = []
         poll_count = 0
         with (
@@ -94,7 +94,7 @@ def test_no_node_is_suspected_under_saturating_client_load() -> None:
                     poll_count += 1
                     suspicions += [
                         f"{node.port} says {line.address} {line.failure_flag}"
-                        for line in node.cluster_nodes().values()
+                        for line in cluster_nodes_of(node).values()
                         if line.failure_flag
                     ]
         assert not suspicions

@@ -15,7 +15,7 @@ from clustrio.tools.local.bootstrap import (
     wait_for_agreement,
     wait_until_ready,
 )
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of
 
 from ..support.redis_cli import redis_cli, reshard
 from ..support.servers import client_of, start_clustrio, start_redis
@@ -73,7 +73,7 @@ def test_redis_cli_rebalance_moves_slots_to_empty_node_under_load() -> None:
             weight = f"{fresh.node_id}=0.05"
             options = ("--cluster-use-empty-masters", "--cluster-weight", weight)
             redis_cli_cluster("rebalance", nodes[0], *options)
-        assert fresh.myself().slots
+        assert myself_of(fresh).slots
         assert_settled(four, load.verify())
 
 
@@ -147,7 +147,7 @@ def test_redis_cli_cluster_backup_call_set_timeout_and_del_node_work(tmp_path: P
         left_id = fresh.node_id
         redis_cli_cluster("del-node", nodes[0], left_id)
         wait_for_agreement(nodes)
-        assert all(left_id not in node.cluster_nodes() for node in nodes)
+        assert all(left_id not in cluster_nodes_of(node) for node in nodes)
         assert_settled(nodes, 100)
 
 

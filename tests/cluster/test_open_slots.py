@@ -13,7 +13,7 @@ from clustrio.tools.local.bootstrap import (
     wait_for_agreement,
     wait_until_ready,
 )
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, myself_of
 from clustrio.tools.local.views import wait_while_pending
 
 from .test_replicas import out_of_sync_reason
@@ -47,7 +47,7 @@ def migrate_first_half(nodes: list[Node]) -> tuple[int, list[str]]:
 
 
 def has_open_slot(node: Node) -> bool:
-    line = node.myself()
+    line = myself_of(node)
     return bool(line.migrating or line.importing)
 
 
@@ -55,7 +55,7 @@ def slot_state_mismatch(node: Node, slot: int, *, target: str = "", source: str 
     """Return an error message unless the node is a primary that migrates the slot to `target` or
     imports it from `source`.
     """
-    line = node.myself()
+    line = myself_of(node)
     if line.is_replica:
         return "it is a replica"
     has_mark = line.migrating.get(slot, "") == target and line.importing.get(slot, "") == source

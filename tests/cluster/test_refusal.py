@@ -3,8 +3,9 @@
 import pytest
 
 from clustrio.node.cluster.options import gossip_config
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, with_internal_options
 from clustrio.tools.local.internal_options import InternalOptions
+from clustrio.tools.local.node import myself_of
 
 from ..support.memory_node import MemoryNode
 
@@ -14,11 +15,9 @@ TIMEOUT_MS = 600_000
 
 @pytest.mark.slow
 def test_refused_connections_trigger_failover_before_node_timeout() -> None:
-    with LocalCluster(
-        mode="processes",
-        node_timeout_ms=TIMEOUT_MS,
-        like_redis=False,
-        _internal=InternalOptions(uses_test_presets=False),
+    with with_internal_options(
+        LocalCluster(mode="processes", node_timeout_ms=TIMEOUT_MS, like_redis=False),
+        InternalOptions(uses_test_presets=False),
     ) as cluster:
         first, second = cluster.nodes[:2]
         cluster.kill(first)
@@ -26,18 +25,16 @@ def test_refused_connections_trigger_failover_before_node_timeout() -> None:
         assert "refuses connections" in second.log()
         cluster.isolate(second, rejects=True)
         cluster.wait_for_failover(second)
-        assert second.myself().slots
+        assert myself_of(second).slots
         cluster.heal(second)
-        cluster.wait_for(lambda: not second.myself().slots)
+        cluster.wait_for(lambda: not myself_of(second).slots)
 
 
 @pytest.mark.slow
 def test_primary_behind_one_way_firewall_pauses_writes() -> None:
-    with LocalCluster(
-        mode="processes",
-        node_timeout_ms=TIMEOUT_MS,
-        like_redis=False,
-        _internal=InternalOptions(uses_test_presets=False),
+    with with_internal_options(
+        LocalCluster(mode="processes", node_timeout_ms=TIMEOUT_MS, like_redis=False),
+        InternalOptions(uses_test_presets=False),
     ) as cluster:
         primary = cluster.primary_of("key")
         cluster.isolate(primary, rejects=True, one_way=True)
@@ -45,7 +42,7 @@ def test_primary_behind_one_way_firewall_pauses_writes() -> None:
         cluster.wait_for(lambda: "paused_reason:out_of_contact" in primary.call_str("INFO"))
         assert "refuses connections" not in primary.log()
         cluster.heal()
-        cluster.wait_for(lambda: not primary.myself().slots)
+        cluster.wait_for(lambda: not myself_of(primary).slots)
         assert "paused_reason:none" in primary.call_str("INFO")
 
 

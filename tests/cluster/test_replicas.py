@@ -19,7 +19,7 @@ from clustrio.tools.local.bootstrap import (
     wait_for_agreement,
     wait_until_ready,
 )
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, myself_of
 from clustrio.tools.local.views import wait_while_pending
 
 from ..support.raw import Reply
@@ -336,7 +336,7 @@ def test_node_claims_unassigned_slots_of_loaded_keys_at_startup() -> None:
         node.kill()
         (node.directory / "nodes.conf").unlink()
         node.restart()
-        assert node.myself().slots == SlotSet.of(map(key_slot, (b"a", b"b")))
+        assert myself_of(node).slots == SlotSet.of(map(key_slot, (b"a", b"b")))
 
 
 def test_replica_reconnects_to_primary_restarted_on_another_port() -> None:

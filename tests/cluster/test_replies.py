@@ -13,7 +13,7 @@ import pytest
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.bootstrap import form_cluster, running_node_processes
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, reports_ok
 from clustrio.tools.local.views import wait_while_pending
 
 from ..support.raw import RawClient, Reply
@@ -553,7 +553,7 @@ def test_replies_with_incomplete_slot_coverage_match_redis(
             str(node)
             for side in half_covered
             for node in side.nodes
-            if node.is_ok() is not should_be_ok
+            if reports_ok(node) is not should_be_ok
         ),
     )
     for request in PARTIAL_COVERAGE_REQUESTS:

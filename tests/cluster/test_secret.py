@@ -14,9 +14,8 @@ from clustrio.node.config.syntax import ConfigFileError
 from clustrio.node.runtime.cluster.bus_secret import BusAuthenticator
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.local.bootstrap import running_node_processes
-from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster, without_relay
+from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of, reports_ok
 
 from ..support.memory_node import MemoryNode
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
@@ -48,7 +47,7 @@ def bus_response_to(node: Node, data: bytes) -> bytes:
     node closes the connection.
     """
     received = b""
-    with socket.create_connection((node.host, node.myself().bus_port), 60) as connection:
+    with socket.create_connection((node.host, myself_of(node).bus_port), 60) as connection:
         connection.sendall(data)
         with suppress(ConnectionResetError):
             while more := connection.recv(100):
@@ -74,14 +73,15 @@ def test_cluster_secret_directive_is_validated_redacted_and_rewritten() -> None:
 @pytest.mark.slow
 def test_cluster_secret_can_be_added_rotated_and_removed_without_outage() -> None:
     options = {"cluster-fast-failover": "yes"}
-    with LocalCluster(
-        2,
-        0,
-        mode=THREADS_MODE,
-        node_timeout_ms=LONG_NODE_TIMEOUT_MS,
-        like_redis=False,
-        options=options,
-        _internal=NO_RELAY_OPTIONS,
+    with without_relay(
+        LocalCluster(
+            2,
+            0,
+            mode=THREADS_MODE,
+            node_timeout_ms=LONG_NODE_TIMEOUT_MS,
+            like_redis=False,
+            options=options,
+        )
     ) as cluster:
         first, second = cluster.nodes
         for old, new in (('""', OLD), (OLD, NEW), (NEW, '""')):
@@ -90,8 +90,8 @@ def test_cluster_secret_can_be_added_rotated_and_removed_without_outage() -> Non
                     node.call("CONFIG", "SET", "cluster-secret", secrets)
                     wait_for_bus_delivery(first, second)
                     wait_for_bus_delivery(second, first)
-                    assert first.is_ok()
-                    assert second.is_ok()
+                    assert reports_ok(first)
+                    assert reports_ok(second)
             wait_for_bus_delivery(first, second, b"long" * 50_000)
         assert "Closing the cluster bus link" not in first.log() + second.log()
 
@@ -117,10 +117,10 @@ def test_node_with_wrong_or_missing_cluster_secret_cannot_join(
         if secret:
             outsider.call("CONFIG", "SET", "cluster-secret", secret)
         for node, other in (nodes, nodes[::-1]):
-            node.call("CLUSTER", "MEET", other.host, other.port, other.myself().bus_port)
+            node.call("CLUSTER", "MEET", other.host, other.port, myself_of(other).bus_port)
         wait_for(lambda: member.log().count(reason) == 2)
-        assert member.node_id not in outsider.cluster_nodes()
-        assert outsider.node_id not in member.cluster_nodes()
+        assert member.node_id not in cluster_nodes_of(outsider)
+        assert outsider.node_id not in cluster_nodes_of(member)
         assert member.cluster_info()["cluster_stats_messages_received"] == "0"
         if secret == "":
             wait_for(lambda: "this node has none" in outsider.log())
@@ -156,13 +156,8 @@ def test_bus_handshake_disconnect_is_only_logged_the_second_time(tmp_path: Path)
 @pytest.mark.slow
 def test_secret_mismatch_does_not_trigger_fast_failover() -> None:
     options = {"cluster-secret": NEW, "cluster-fast-failover": "yes"}
-    with LocalCluster(
-        4,
-        0,
-        node_timeout_ms=LONG_NODE_TIMEOUT_MS,
-        like_redis=False,
-        options=options,
-        _internal=NO_RELAY_OPTIONS,
+    with without_relay(
+        LocalCluster(4, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, like_redis=False, options=options)
     ) as cluster:
         first, _, mismatched, crashed = cluster.nodes
         mismatched_id = mismatched.node_id
@@ -171,8 +166,8 @@ def test_secret_mismatch_does_not_trigger_fast_failover() -> None:
         mismatched.call("PUBLISH", "news", "signed with another secret")
         first.call("PUBLISH", "news", "signed with the right one")
         wait_for(lambda: "probably because it has a different cluster-secret" in first.log())
-        assert not first.cluster_nodes()[mismatched_id].flags & {"fail", "fail?"}
+        assert not cluster_nodes_of(first)[mismatched_id].flags & {"fail", "fail?"}
         mismatched.call("CONFIG", "SET", "cluster-secret", NEW)
         wait_for_bus_delivery(mismatched, first)
         crashed.kill()
-        wait_for(lambda: first.cluster_nodes()[crashed_id].flags & {"fail", "fail?"})
+        wait_for(lambda: cluster_nodes_of(first)[crashed_id].flags & {"fail", "fail?"})

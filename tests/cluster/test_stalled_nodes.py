@@ -12,7 +12,7 @@ from clustrio.gossip.serving.lease import SHORT_LEASE_MS
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of
 from clustrio.tools.local.views import wait_while_pending
 
 from .test_replicas import out_of_sync_reason
@@ -40,7 +40,7 @@ def test_primary_replaced_while_paused_rejects_writes_after_resuming() -> None:
         victim = nodes[0]
         successor = nodes[3]
         wait_while_pending("in step", partial(out_of_sync_reason, successor, victim), nodes)
-        key = hash_tag_for_slot(next(iter(victim.myself().slots))).decode()
+        key = hash_tag_for_slot(next(iter(myself_of(victim).slots))).decode()
         with socket.create_connection(("127.0.0.1", victim.port), 60) as client:
             victim.pause()
             try:
@@ -80,7 +80,7 @@ def test_busy_primary_checks_its_lease_before_it_serves_after_a_stall() -> None:
         successor = nodes[3]
         is_replaced = threading.Event()
         wait_while_pending("in step", partial(out_of_sync_reason, successor, victim), nodes)
-        key = hash_tag_for_slot(next(iter(victim.myself().slots))).decode()
+        key = hash_tag_for_slot(next(iter(myself_of(victim).slots))).decode()
         counts = [pool.submit(count_writes_after, is_replaced, victim.port, key) for _ in range(4)]
         wait_while_pending("busy", lambda: "" if victim.call("GET", key) else "no writes", nodes)
         victim.pause()
@@ -119,7 +119,7 @@ def test_long_running_script_does_not_trigger_failure_detection() -> None:
         deadline_s = time.monotonic() + SCRIPT_DURATION_S
         seen = set()
         while time.monotonic() < deadline_s:
-            seen |= {each.cluster_nodes()[ids[0]].failure_flag for each in nodes[1:]}
+            seen |= {cluster_nodes_of(each)[ids[0]].failure_flag for each in nodes[1:]}
             time.sleep(0.1)
         wait_while_pending(
             "killed", lambda: "" if busy.call("SCRIPT", "KILL") == b"OK" else "no", nodes
@@ -129,6 +129,6 @@ def test_long_running_script_does_not_trigger_failure_detection() -> None:
         assert len(outcome) == 1
         # The busy node must not suspect its peers either, although it had no time to read their
         # messages.
-        assert {line.failure_flag for line in busy.cluster_nodes().values()} == {""}
+        assert {line.failure_flag for line in cluster_nodes_of(busy).values()} == {""}
         wait_until_ready(nodes)
         assert all("fail" not in node.log().partition("state changed: ok")[2] for node in nodes)

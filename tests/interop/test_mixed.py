@@ -17,9 +17,8 @@ from clustrio.tools.local.bootstrap import (
     wait_for_agreement,
     wait_until_ready,
 )
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.cluster import LocalCluster, without_relay
+from clustrio.tools.local.node import Node, cluster_nodes_of, reports_ok
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 from clustrio.tools.local.views import wait_while_pending
@@ -36,7 +35,7 @@ def wait_for_fail(observers: Sequence[Node], node_id: str) -> None:
     wait_while_pending(
         "FAIL in all views",
         lambda: ", ".join(
-            str(each) for each in observers if each.cluster_nodes()[node_id].failure_flag != FAIL
+            str(each) for each in observers if cluster_nodes_of(each)[node_id].failure_flag != FAIL
         ),
         observers,
     )
@@ -44,7 +43,7 @@ def wait_for_fail(observers: Sequence[Node], node_id: str) -> None:
 
 def nodes_disagreeing_on_owner(nodes: Sequence[Node], owner_id: str, slots: SlotSet) -> str:
     """Return the names of the nodes in whose view `owner_id` doesn't own exactly these slots."""
-    return ", ".join(str(node) for node in nodes if node.cluster_nodes()[owner_id].slots != slots)
+    return ", ".join(str(node) for node in nodes if cluster_nodes_of(node)[owner_id].slots != slots)
 
 
 def subscribe(node: Node, kind: str = "SUBSCRIBE") -> LocalConnection:
@@ -55,17 +54,17 @@ def subscribe(node: Node, kind: str = "SUBSCRIBE") -> LocalConnection:
 
 def test_mixed_cluster_agrees_on_failure_and_recovery_of_either_server_type() -> None:
     with running_node_processes(clustrio_count=2, redis_count=2, timeout_ms=TIMEOUT_MS) as nodes:
-        before = fields_nodes_must_agree_on(nodes[0].cluster_nodes())
+        before = fields_nodes_must_agree_on(cluster_nodes_of(nodes[0]))
         for victim in (nodes[3], nodes[0]):
             survivors = [node for node in nodes if node is not victim]
             victim_id = victim.node_id
             victim.kill()
             wait_for_fail(survivors, victim_id)
             wait_for_agreement(survivors)
-            assert not any(node.is_ok() for node in survivors)
+            assert not any(reports_ok(node) for node in survivors)
             victim.restart()
             wait_until_ready(nodes)
-        assert fields_nodes_must_agree_on(nodes[0].cluster_nodes()) == before
+        assert fields_nodes_must_agree_on(cluster_nodes_of(nodes[0])) == before
 
 
 def test_publish_from_redis_reaches_clustrio_nodes_and_cluster_stays_healthy() -> None:
@@ -86,7 +85,7 @@ def test_publish_from_redis_reaches_clustrio_nodes_and_cluster_stays_healthy() -
             nodes,
         )
         wait_until_ready(nodes)
-        assert all(not line.failure_flag for line in nodes[1].cluster_nodes().values())
+        assert all(not line.failure_flag for line in cluster_nodes_of(nodes[1]).values())
 
 
 def test_mixed_cluster_forms_and_fails_over_with_announced_names() -> None:
@@ -97,7 +96,7 @@ def test_mixed_cluster_forms_and_fails_over_with_announced_names() -> None:
         first, second, our_replica, real, real_replica = nodes
         form_cluster([first, second, real], [(our_replica, real), (real_replica, second)])
         for primary, replica in ((real, our_replica), (second, real_replica)):
-            slots = first.cluster_nodes()[primary.node_id].slots
+            slots = cluster_nodes_of(first)[primary.node_id].slots
             primary.wait_for_replicas()
             primary.kill()
             disagreeing = partial(nodes_disagreeing_on_owner, [first], replica.node_id, slots)
@@ -105,7 +104,7 @@ def test_mixed_cluster_forms_and_fails_over_with_announced_names() -> None:
             primary.restart()
             wait_until_ready(nodes)
         for node in nodes:
-            assert {line.address.host for line in node.cluster_nodes().values()} == {"localhost"}
+            assert {line.address.host for line in cluster_nodes_of(node).values()} == {"localhost"}
 
 
 def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
@@ -116,7 +115,7 @@ def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
         form_cluster([first, second, real], [(replica, real)])
         real_id = real.node_id
         replica_id = replica.node_id
-        slots = first.cluster_nodes()[real_id].slots
+        slots = cluster_nodes_of(first)[real_id].slots
         old_epoch = first.cluster_info()["cluster_current_epoch"]
         real.kill()
         survivors = [first, second, replica]
@@ -126,12 +125,12 @@ def test_clustrio_votes_promote_replica_of_killed_redis_primary() -> None:
             survivors,
         )
         wait_until_ready(survivors)
-        promoted = first.cluster_nodes()[replica_id]
+        promoted = cluster_nodes_of(first)[replica_id]
         assert not promoted.is_replica
         assert promoted.config_epoch > int(old_epoch)
         real.restart()
         wait_until_ready(nodes)
-        assert first.cluster_nodes()[real_id].primary_id == replica_id
+        assert cluster_nodes_of(first)[real_id].primary_id == replica_id
 
 
 def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
@@ -142,7 +141,7 @@ def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
         form_cluster([primary, *real], [(replica, primary)])
         primary_id = primary.node_id
         replica_id = replica.node_id
-        slots = real[0].cluster_nodes()[primary_id].slots
+        slots = cluster_nodes_of(real[0])[primary_id].slots
         old_epoch = replica.cluster_info()["cluster_my_epoch"]
         # Otherwise the replica may fail over automatically before the command arrives.
         replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
@@ -159,7 +158,7 @@ def test_redis_votes_promote_clustrio_replica_on_forced_failover() -> None:
         assert int(replica.cluster_info()["cluster_my_epoch"]) > int(old_epoch)
         primary.restart()
         wait_until_ready(nodes)
-        assert real[0].cluster_nodes()[primary_id].primary_id == replica_id
+        assert cluster_nodes_of(real[0])[primary_id].primary_id == replica_id
 
 
 def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
@@ -171,7 +170,7 @@ def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
         for replica, primary in ((our_replica, ours), (their_replica, theirs)):
             replica_id = replica.node_id
             primary_id = primary.node_id
-            slots = other.cluster_nodes()[primary_id].slots
+            slots = cluster_nodes_of(other)[primary_id].slots
             replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
             wait_while_pending(
                 "all slots moved",
@@ -179,7 +178,7 @@ def test_clustrio_and_redis_accept_each_others_failover_takeover() -> None:
                 nodes,
             )
             wait_until_ready(nodes)
-            assert other.cluster_nodes()[primary_id].primary_id == replica_id
+            assert cluster_nodes_of(other)[primary_id].primary_id == replica_id
 
 
 @pytest.mark.parametrize("does_target_crash", [False, True], ids=["manual", "crash"])
@@ -234,7 +233,7 @@ def test_announced_ip_ports_and_hostname_propagate_in_mixed_cluster() -> None:
             node.call("CONFIG", "SET", "cluster-announce-bus-port", node.port + 10_000)
         form_cluster(nodes)
         for view in nodes:
-            lines = view.cluster_nodes()
+            lines = cluster_nodes_of(view)
             for node, port, name in announced:
                 line = lines[node.node_id]
                 assert line.address == ("127.0.0.2", port)
@@ -251,33 +250,34 @@ def test_announced_ip_ports_and_hostname_propagate_in_mixed_cluster() -> None:
 
 def test_clustrio_and_redis_restart_from_each_others_nodes_conf() -> None:
     redis = "redis-server"
-    with LocalCluster(
-        3,
-        1,
-        server={2: redis, 5: redis},
-        mode="processes",
-        node_timeout_ms=TIMEOUT_MS,
-        like_redis=False,
-        options=NO_FAST_FAILOVER,
-        _internal=NO_RELAY_OPTIONS,
+    with without_relay(
+        LocalCluster(
+            3,
+            1,
+            server={2: redis, 5: redis},
+            mode="processes",
+            node_timeout_ms=TIMEOUT_MS,
+            like_redis=False,
+            options=NO_FAST_FAILOVER,
+        )
     ) as cluster:
         nodes = cluster.nodes
         ours, theirs, other, our_replica, their_replica, _ = nodes
-        before = fields_nodes_must_agree_on(other.cluster_nodes())
+        before = fields_nodes_must_agree_on(cluster_nodes_of(other))
         epochs = [node.cluster_info()["cluster_my_epoch"] for node in nodes]
         for first, second in ((ours, theirs), (our_replica, their_replica)):
             first.kill()
             second.kill()
             cluster.restart(first, server=redis)
             cluster.restart(second, server=CLUSTRIO_SERVER_COMMAND)
-            assert len(first.cluster_nodes()) == len(second.cluster_nodes()) == 6
+            assert len(cluster_nodes_of(first)) == len(cluster_nodes_of(second)) == 6
             wait_until_ready(nodes)
         servers = ["clustrio_version" in node.info("server") for node in nodes]
         assert servers == [False, True, True, False, True, True]
         # The killed primaries restarted before a failover could replace them.
-        assert fields_nodes_must_agree_on(other.cluster_nodes()).keys() == before.keys()
+        assert fields_nodes_must_agree_on(cluster_nodes_of(other)).keys() == before.keys()
         assert (
-            len({line.config_epoch for line in other.cluster_nodes().values() if line.slots}) == 3
+            len({line.config_epoch for line in cluster_nodes_of(other).values() if line.slots}) == 3
         )
         assert epochs[2] == other.cluster_info()["cluster_my_epoch"]
 
@@ -319,10 +319,10 @@ def test_reset_and_forgotten_node_leaves_mixed_cluster_and_can_rejoin() -> None:
             joining.call("CLUSTER", "RESET", "HARD")
             for node in stay:
                 node.call("CLUSTER", "FORGET", old_id)
-            (line,) = joining.cluster_nodes().values()
+            (line,) = cluster_nodes_of(joining).values()
             assert line.node_id != old_id
             assert joining.cluster_info()["cluster_current_epoch"] == "0"
             wait_for_agreement(stay, 3)
-            assert all(old_id not in node.cluster_nodes() for node in stay)
+            assert all(old_id not in cluster_nodes_of(node) for node in stay)
             meet(stay[0], [joining])
             wait_for_agreement(nodes)

@@ -17,7 +17,7 @@ from clustrio.node.config.syntax import quote_arg
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.dev.workloads.redis_py import redis_py_workload
 from clustrio.tools.local.bootstrap import form_cluster, running_node_processes, wait_for_agreement
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, myself_of, reports_ok
 from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND
 from clustrio.tools.local.views import DEFAULT_WAIT_TIMEOUT_S, wait_while_pending
 
@@ -243,7 +243,7 @@ def test_cluster_with_newest_engines_reshards_and_fails_over_both_ways(engine: E
         assert sum(node.call_int("DBSIZE") for node in (ours, theirs, other)) == len(filled_slots)
         for primary, replica in ((ours, their_replica), (theirs, our_replica)):
             wait_while_pending("a replica is ready", partial(not_synced_reason, replica), nodes)
-            slots = primary.myself().slots
+            slots = myself_of(primary).slots
             replica_id = replica.node_id
             primary.wait_for_replicas()
             primary.kill()
@@ -352,7 +352,7 @@ def test_valkey_cli_reshards_atomically(engine: Engine) -> None:
     with running_node_processes(2, 0) as (source, target):
         reshard(source, source, target, 10, "--cluster-use-atomic-slot-migration")
         assert slot_moves.migration_jobs(source)
-        wait_for(lambda: len(target.myself().slots) == 8202)
+        wait_for(lambda: len(myself_of(target).slots) == 8202)
 
 
 def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: Engine) -> None:
@@ -370,7 +370,7 @@ def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: 
             # A primary only hands over to a replica that has acknowledged its whole stream.
             primary.wait_for_replicas()
             replica_id = replica.node_id
-            slots = primary.myself().slots
+            slots = myself_of(primary).slots
             with contextlib.suppress(OSError):
                 primary.call("SHUTDOWN", "FAILOVER")
             # The next candidate needs the vote of this winner, so it has to know the result too.
@@ -487,7 +487,7 @@ def test_planner_does_not_change_cluster_that_contains_redis_node(engine: Engine
         count = pong_count()
         wait_for(lambda: pong_count() > count + 6)
         assert [node.info("cluster")["cluster_plan_steps"] for node in ours] == ["0", "0"]
-        assert all(node.is_ok() and node.myself().slots for node in (*ours, theirs))
+        assert all(reports_ok(node) and myself_of(node).slots for node in (*ours, theirs))
 
 
 @pytest.mark.nightly
@@ -504,7 +504,7 @@ def test_election_ends_the_outage_if_a_clustrio_primary_returns_after_its_fail(
         primary.wait_for_replicas()
         replica.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
         primary.pause()
-        wait_for(lambda: not their_voter.is_ok() and not replica.is_ok())
+        wait_for(lambda: not reports_ok(their_voter) and not reports_ok(replica))
         primary.resume()
         primary.call("PING")
         replica.call("CONFIG", "SET", "cluster-replica-no-failover", "no")

@@ -11,6 +11,7 @@ from attrs import field, frozen
 
 import clustrio
 from clustrio.tests.leaks.probe import Probe, age_objects, probed_command
+from clustrio.tools.local.cluster import with_internal_options
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.shape import HOST
@@ -120,8 +121,8 @@ def cluster_fixture(stack: ExitStack, root: Path) -> Subject:
 
 
 def control_port(stack: ExitStack, root: Path) -> Subject:
-    cluster = clustrio.LocalCluster(
-        1, 0, mode="processes", _internal=InternalOptions(reports_gossip_events=True)
+    cluster = with_internal_options(
+        clustrio.LocalCluster(1, 0, mode="processes"), InternalOptions(reports_gossip_events=True)
     )
     return Subject(stack.enter_context(ControlPort(stack.enter_context(cluster))))
 

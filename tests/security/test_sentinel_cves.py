@@ -10,7 +10,7 @@ import redis
 from attrs import frozen
 
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.sentinel import SENTINEL_COMMAND, SentinelNode
+from clustrio.tools.local.sentinel import SENTINEL_COMMAND, SentinelNode, process_of
 
 from ..support.raw import RawClient, integer, simple
 from ..support.servers import start_clustrio
@@ -63,8 +63,8 @@ def deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]
         path.write_text("\n".join(lines) + "\n")
         command = [*SENTINEL_COMMAND, str(path)]
         sentinel = SentinelNode("sentinel", reserved.port, path.parent, command)
-        sentinel.start()
-        stack.callback(sentinel.kill)
+        process_of(sentinel).start()
+        stack.callback(process_of(sentinel).kill)
 
         def is_listening() -> bool:
             with _log_in(primary.port) as admin:

@@ -11,8 +11,7 @@ from typing import Final
 
 import pytest
 
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
@@ -36,15 +35,16 @@ OPTIONS: Final = {"repl-diskless-sync-delay": "0", "rdbcompression": "no"}
 def shared() -> Iterator[tuple[LocalCluster, list[int]]]:
     """Start two shards that announce the ports of slow links, so that all traffic uses those."""
     with ExitStack() as exits:
-        cluster = LocalCluster(
-            2,
-            0,
-            mode="processes",
-            seed=1,
-            node_timeout_ms=30_000,
-            like_redis=False,
-            options={**NO_FAST_FAILOVER, **OPTIONS},
-            _internal=NO_RELAY_OPTIONS,
+        cluster = without_relay(
+            LocalCluster(
+                2,
+                0,
+                mode="processes",
+                seed=1,
+                node_timeout_ms=30_000,
+                like_redis=False,
+                options={**NO_FAST_FAILOVER, **OPTIONS},
+            )
         )
         links = exits.enter_context(ExitStack())
         exits.enter_context(cluster)

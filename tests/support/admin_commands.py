@@ -14,8 +14,7 @@ from attrs import frozen
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.bootstrap import running_node_processes
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
@@ -99,17 +98,18 @@ def new_cluster(
     others = {"redis": "redis-server", "mixed": "redis-server"}
     others |= {"valkey": "valkey-server", "mixed-valkey": "valkey-server"}
     persistence = {"appendonly": "yes", "appendfsync": "always"} if is_durable else {}
-    return LocalCluster(
-        primaries,
-        replicas,
-        mode="processes",
-        server=others.get(kind),
-        mix=kind.startswith("mixed"),
-        node_timeout_ms=node_timeout_ms,
-        seed=1,
-        like_redis=False,
-        options={**NO_FAST_FAILOVER, **persistence},
-        _internal=NO_RELAY_OPTIONS,
+    return without_relay(
+        LocalCluster(
+            primaries,
+            replicas,
+            mode="processes",
+            server=others.get(kind),
+            mix=kind.startswith("mixed"),
+            node_timeout_ms=node_timeout_ms,
+            seed=1,
+            like_redis=False,
+            options={**NO_FAST_FAILOVER, **persistence},
+        )
     )
 
 

@@ -8,8 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 
 PROXY_COMMAND = (sys.executable, "-m", "clustrio.tools", "proxy")
 SERVER_KINDS = ("clustrio", pytest.param("redis-server", marks=pytest.mark.redis_server))
@@ -40,10 +39,11 @@ def running_proxy(*args: object, **variables: str) -> Iterator[int]:
 
 
 def start_cluster(kind: str, replicas: int, node_timeout_ms: int) -> LocalCluster:
-    return LocalCluster(
-        3,
-        replicas,
-        server=None if kind == "clustrio" else kind,
-        node_timeout_ms=node_timeout_ms,
-        _internal=NO_RELAY_OPTIONS,
+    return without_relay(
+        LocalCluster(
+            3,
+            replicas,
+            server=None if kind == "clustrio" else kind,
+            node_timeout_ms=node_timeout_ms,
+        )
     )

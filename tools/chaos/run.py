@@ -16,7 +16,7 @@ from attrs import evolve, frozen
 from ...node.cluster_client.nodes import parse_nodes
 from ...slots.address import Address
 from ...slots.hashing import key_slot
-from ..local.cluster import LocalCluster
+from ..local.cluster import LocalCluster, with_internal_options
 from ..local.errors import LocalServerError, WaitTimeoutError
 from ..local.internal_options import InternalOptions
 from ..local.node import Node
@@ -58,17 +58,19 @@ def run_plan(
     plan = expand_random_faults(plan)
     requested_ms = int(plan.options.get("cluster-node-timeout", 0)) or plan.node_timeout_ms
     scheduled_ms = plan.scheduled_node_timeout_ms
-    cluster = LocalCluster(
-        plan.primaries,
-        plan.replicas,
-        mode=mode,
-        server=server,
-        mix=mix,
-        like_redis=plan.like_redis,
-        node_timeout_ms=requested_ms,
-        seed=plan.seed,
-        options=plan.options,
-        _internal=InternalOptions(uses_test_presets=presets, default_node_timeout_ms=scheduled_ms),
+    cluster = with_internal_options(
+        LocalCluster(
+            plan.primaries,
+            plan.replicas,
+            mode=mode,
+            server=server,
+            mix=mix,
+            like_redis=plan.like_redis,
+            node_timeout_ms=requested_ms,
+            seed=plan.seed,
+            options=plan.options,
+        ),
+        InternalOptions(uses_test_presets=presets, default_node_timeout_ms=scheduled_ms),
     )
     # Unlike `with cluster`, this doesn't raise an error after a crash, which the history reports.
     with closing(cluster.start()):

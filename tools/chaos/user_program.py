@@ -13,7 +13,7 @@ from typing import Final
 
 from ...node.platforms import children, shell
 from ..common.polling import poll_until
-from ..local.cluster import LocalCluster
+from ..local.cluster import LocalCluster, network_of
 from ..local.errors import LocalServerError
 
 #: The variable with the path of a file that is created once the cluster has been repaired.
@@ -36,17 +36,18 @@ class UserProgram:
     def running(self, cluster: LocalCluster) -> Iterator[None]:
         """Start the program, run the block once it has connected, and wait for it to exit."""
         done_file = cluster.directory / "chaos-done"
-        connections = cluster.relay.total_client_connections
+        connections = network_of(cluster).relay.total_client_connections
         process = self._start(cluster, done_file)
         self._process = process
         try:
             poll_until(
                 lambda: (
-                    process.poll() is None and cluster.relay.total_client_connections == connections
+                    process.poll() is None
+                    and network_of(cluster).relay.total_client_connections == connections
                 ),
                 lambda reason, elapsed_s: None,
             )
-            if cluster.relay.total_client_connections == connections:
+            if network_of(cluster).relay.total_client_connections == connections:
                 raise NeverConnectedError(
                     f"{self.command[0]} exited with code {process.returncode} without connecting "
                     "to the cluster, so nothing was tested: connect to the address in REDIS_URL"

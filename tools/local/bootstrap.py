@@ -3,11 +3,10 @@
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from .cluster import PROCESSES_MODE, LocalCluster
-from .internal_options import NO_RELAY_OPTIONS
+from .cluster import PROCESSES_MODE, LocalCluster, without_relay
 from .node import Node
 from .shape import HOST, NO_FAST_FAILOVER, slot_ranges
-from .views import take_snapshot, unhealthy_reason, wait_while_pending
+from .views import take_snapshot, unhealthy_reason, views_in, wait_while_pending
 
 
 @contextmanager
@@ -28,16 +27,17 @@ def running_node_processes(
     node_count = clustrio_count + redis_count
     shard_count = node_count // (1 + replicas)
     redis_node_numbers = range(clustrio_count + 1, node_count + 1)  # Nodes are numbered from 1.
-    with LocalCluster(
-        shard_count,
-        replicas,
-        mode=PROCESSES_MODE,
-        server=dict.fromkeys(redis_node_numbers, "redis-server"),
-        formed=formed,
-        node_timeout_ms=timeout_ms,
-        like_redis=False,
-        options={**NO_FAST_FAILOVER, **(options or {})},
-        _internal=NO_RELAY_OPTIONS,
+    with without_relay(
+        LocalCluster(
+            shard_count,
+            replicas,
+            mode=PROCESSES_MODE,
+            server=dict.fromkeys(redis_node_numbers, "redis-server"),
+            formed=formed,
+            node_timeout_ms=timeout_ms,
+            like_redis=False,
+            options={**NO_FAST_FAILOVER, **(options or {})},
+        )
     ) as cluster:
         yield cluster.nodes
 
@@ -67,7 +67,7 @@ def wait_for_agreement(nodes: Sequence[Node], count: int | None = None) -> None:
 
     def pending_reason() -> str:
         snapshot = take_snapshot(nodes)
-        is_complete = count is None or len(snapshot.views[0].cluster_nodes) == count
+        is_complete = count is None or len(views_in(snapshot)[0].cluster_nodes) == count
         return "" if is_complete and snapshot.nodes_agree else "not yet"
 
     wait_while_pending("one view", pending_reason, nodes)

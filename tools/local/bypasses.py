@@ -6,7 +6,7 @@ from typing import Final, cast
 
 from ..common.wire import CallError
 from .errors import NotSupportedError
-from .node import Node
+from .node import Node, internals_of
 from .views import quick_connection
 
 #: The directives that let clients, and replicas, avoid a node's plain TCP port.
@@ -17,7 +17,7 @@ _DISABLED_VALUES: Final = ("", "0", "no")
 
 def reject_bypasses(node: Node, directives: Sequence[str]) -> None:
     """Raise NotSupportedError if one of these directives is enabled on a node."""
-    values = dict(node.launch_directives)
+    values = dict(internals_of(node).launch_directives)
     if node.is_up:
         # CONFIG SET can enable TLS too. If the node doesn't reply, its directives have to suffice.
         with contextlib.suppress(OSError, CallError), quick_connection(node) as connection:

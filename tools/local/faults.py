@@ -1,6 +1,7 @@
 """`Fault`: the value that `Server` and `LocalCluster` return for a fault that can be undone."""
 
 from collections.abc import Callable
+from typing import Any
 
 
 class Fault[NodeT_co]:
@@ -25,7 +26,7 @@ class Fault[NodeT_co]:
         #: The affected `Node` or `Server`, or None for a partition or a cluster's lost reply.
         self.node = node
         self._undo: Callable[[], object] | None = undo
-        self.check_fired = check_fired
+        self._check_fired = check_fired
 
     def __repr__(self) -> str:
         return f"<fault of {self.node}>"
@@ -44,4 +45,9 @@ class Fault[NodeT_co]:
         self.undo()
         # An exception may have ended the block early, and must not be hidden.
         if error_type is None:
-            self.check_fired()
+            self._check_fired()
+
+
+def check_fired(fault: Fault[Any]) -> None:
+    """Raise LocalServerError if a scripted reply was never used, as the end of its block does."""
+    fault._check_fired()

@@ -1,7 +1,6 @@
 """Options of `LocalCluster` for Clustrio's own tools and tests. They are not public API."""
 
 from collections.abc import Callable
-from typing import Final
 
 from attrs import frozen
 
@@ -10,7 +9,7 @@ from .views import NodeView
 
 @frozen(kw_only=True)
 class InternalOptions:
-    """The value of the private `_internal` argument of `LocalCluster`."""
+    """The options that `with_internal_options()` gives to a `LocalCluster`."""
 
     #: Route traffic through the relay, which is required for injecting network faults.
     uses_relay: bool = True
@@ -31,8 +30,3 @@ class InternalOptions:
     def relays_clients(self) -> bool:
         """Whether client connections go through the relay."""
         return self.uses_relay and not self.clients_bypass_relay
-
-
-DEFAULT_INTERNAL_OPTIONS: Final = InternalOptions()
-#: For clusters that need no network faults, and run faster without the relay.
-NO_RELAY_OPTIONS: Final = InternalOptions(uses_relay=False)

@@ -19,7 +19,7 @@ from ..admin.moving import MoveOptions, SlotMover
 from ..admin.screen import CommandOutput
 from ..admin.topology import Cluster
 from .errors import LocalServerError, WaitTimeoutError
-from .node import Node
+from .node import Node, cluster_nodes_of, internals_of, myself_of, reports_ok
 from .shape import HOST
 from .system_load import timeout_scale_factor
 from .views import wait_while_pending
@@ -36,7 +36,7 @@ class _SelectedNodes(Cluster):
 
     def __init__(self, nodes: Sequence[Node], password: str | None) -> None:
         self._lines = [
-            evolve(node.myself(), address=Address(HOST, node.launch_plan.ports.port))
+            evolve(myself_of(node), address=Address(HOST, internals_of(node).plan.ports.port))
             for node in nodes
         ]
         access = ConnectionOptions(password=password, timeout_s=_TIMEOUT_S)
@@ -65,11 +65,11 @@ def join(new: Node, members: Sequence[Node], password: str | None) -> None:
         def not_ready_reason() -> str:
             # Repeat MEET if needed, because a handshake expires after the node timeout.
             if all(
-                str(line.address) != new.address for line in members[0].cluster_nodes().values()
+                str(line.address) != new.address for line in cluster_nodes_of(members[0]).values()
             ):
-                bus_port = new.launch_plan.ports.announced_bus_port
+                bus_port = internals_of(new).plan.ports.announced_bus_port
                 joining.meet(first.connection, Address(HOST, new.port), bus_port)
-            if members[0].is_ok() and not new.is_ok():
+            if reports_ok(members[0]) and not reports_ok(new):
                 return f"{new} does not serve requests yet"
             return joining.describe_missing_link(
                 [each.connection for each in cluster.nodes],
@@ -111,9 +111,9 @@ def wait_for_gossip(target: Node, slots: SlotSet, nodes: Sequence[Node]) -> None
     """Give the nodes that `target` reaches a moment to list it as the owner of some slots."""
 
     def not_ready_reason() -> str:
-        reached = {str(n.address) for n in target.cluster_nodes().values() if not n.failure_flag}
+        reached = {str(n.address) for n in cluster_nodes_of(target).values() if not n.failure_flag}
         for node in (each for each in nodes if each.is_up and each.address in reached):
-            for line in node.cluster_nodes().values():
+            for line in cluster_nodes_of(node).values():
                 if line.slots & slots and str(line.address) != target.address:
                     return f"{node} lists the old owner"
         return ""

@@ -18,13 +18,14 @@ import contextlib
 import os
 import warnings
 from collections.abc import Generator, Iterator
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import pytest
 
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
     from ..local.resetting import Changes
+    from ..local.reuse import ReusableServers
     from ..local.server import Server
     from .fixture_data import FixtureData
 
@@ -35,16 +36,11 @@ _Definition: TypeAlias = "pytest.FixtureDef[Any]"
 _DEFAULT_FIXTURE_NAMES: Final = ("redis_server_proc", "redis_cluster_proc", "redis_sentinel_proc")
 
 
-class Servers(Protocol):
-    """A `Server`, a `LocalCluster` or a `LocalSentinel`."""
+def is_reusable(value: object) -> bool:
+    """Return whether a fixture's value is a `Server`, a `LocalCluster` or a `LocalSentinel`."""
+    from ..local.reuse import ReusableServers
 
-    def reset(self) -> None: ...
-
-    def heal(self) -> object: ...
-
-    def find_crash(self) -> Exception | None: ...
-
-    def count_changes(self) -> Changes: ...
+    return isinstance(value, ReusableServers)
 
 
 @contextlib.contextmanager
@@ -66,7 +62,7 @@ _inherited_stacks: Final[list[contextlib.ExitStack]] = []
 class _SharedServers:
     """The value of a fixture, and the fixtures with a wider scope whose data it holds."""
 
-    def __init__(self, servers: Servers) -> None:
+    def __init__(self, servers: ReusableServers) -> None:
         self.servers = servers
         #: Whether a test has used the servers since their faults were last removed.
         self.may_have_faults = True
@@ -81,7 +77,9 @@ class _SharedServers:
 
     def report_crash(self) -> None:
         """Fail the current test if a server has crashed, unless that has already been reported."""
-        if not self._reported_crash and (crash := self.servers.find_crash()):
+        from ..local.reuse import find_crash
+
+        if not self._reported_crash and (crash := find_crash(self.servers)):
             self._reported_crash = str(crash)
             pytest.fail(self._reported_crash, pytrace=False)
 
@@ -99,6 +97,7 @@ class _SharedServers:
     def heal(self) -> None:
         """Remove the faults that a test has left behind."""
         from ..local.errors import LocalServerError
+        from ..local.reuse import find_crash
 
         if self.may_have_faults:
             self.may_have_faults = False
@@ -107,7 +106,7 @@ class _SharedServers:
                 self.servers.heal()
             except LocalServerError as failure:
                 # `report_crash` reports a crash.
-                if not self.servers.find_crash():
+                if not find_crash(self.servers):
                     warnings.warn(pytest.PytestWarning(str(failure)), stacklevel=1)
 
     def prepare(self, used: set[_Definition]) -> None:
@@ -139,8 +138,9 @@ class _SharedServers:
     def _restore_keys(self) -> bool:
         """Restore the fixtures' keys. Return False if that fails or isn't sufficient."""
         from ..common.wire import CallError
+        from ..local.reuse import changes_of
 
-        changes = self.servers.count_changes()
+        changes = changes_of(self.servers)
         if (changes.other, changes.own) != self._other_changes:
             return False
         try:
@@ -173,9 +173,11 @@ class _SharedServers:
         self, definition: _Definition, request: Any, *, has_test_started: bool
     ) -> Iterator[None]:
         """Remember a fixture if it changes the servers while it is being set up."""
-        before = self.servers.count_changes()
+        from ..local.reuse import changes_of
+
+        before = changes_of(self.servers)
         yield
-        after = self.servers.count_changes()
+        after = changes_of(self.servers)
         # A fixture that has only deleted something, as with FLUSHDB, isn't affected by a reset.
         if after != before and (
             self._data_fixtures or not after.is_empty or after.own != before.own
@@ -207,12 +209,13 @@ class _ApplicationServers(_SharedServers):
 
     def release(self, active: set[_Definition]) -> None:
         """Get the servers ready for code that doesn't use the fixture, keeping data if possible."""
+        from ..local.reuse import find_crash, has_lasting_faults
         from ..local.suite_server import set_following_frozen_time
 
         if not self._is_prepared:
             return
         self._is_prepared = False
-        if self.servers.has_lasting_faults or self.servers.find_crash():
+        if has_lasting_faults(self.servers) or find_crash(self.servers):
             self._restore(used=set())
         else:
             self.heal()
@@ -228,11 +231,11 @@ class Isolation:
         #: The running fixtures that provide servers or have a wider scope, and their parameters.
         self._active: dict[_Definition, object] = {}
         #: The servers of a factory's fixture that is being set up.
-        self._new_servers: Servers | None = None
+        self._new_servers: ReusableServers | None = None
         #: Names aren't unique, because a module can override a fixture that is still running.
         self._shared: dict[_Definition, _SharedServers] = {}
         #: The servers that are ready for the current test.
-        self._prepared: list[Servers] = []
+        self._prepared: list[ReusableServers] = []
         #: Whether the current test or one of its function-scoped fixtures has started to run.
         self._has_test_started = False
         self._application: _ApplicationServers | None = None
@@ -245,7 +248,7 @@ class Isolation:
         """Return the instance of a request's session."""
         return request.config.stash[ISOLATION_KEY]
 
-    def manage(self, servers: Servers) -> None:
+    def manage(self, servers: ReusableServers) -> None:
         """Restore the value of the fixture that is being set up, before each test that uses it."""
         self._new_servers = servers
 
@@ -263,7 +266,7 @@ class Isolation:
             servers.reset()
         return servers
 
-    def _state_of(self, servers: Servers) -> _SharedServers:
+    def _state_of(self, servers: ReusableServers) -> _SharedServers:
         """Return the state of some servers, which is new unless they are already being managed."""
         for shared in (*self._shared.values(), self._application):
             if shared is not None and shared.servers is servers:
@@ -375,7 +378,7 @@ class Isolation:
         is_from_factory = value is not None and value is self._new_servers
         self._new_servers = None
         if is_from_factory or (
-            request.fixturename in _DEFAULT_FIXTURE_NAMES and hasattr(value, "count_changes")
+            request.fixturename in _DEFAULT_FIXTURE_NAMES and is_reusable(value)
         ):
             is_known = any(each.servers is value for each in self._shared.values())
             self._shared[fixturedef] = self._state_of(value)

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from .isolation import ISOLATION_KEY
+from .isolation import ISOLATION_KEY, is_reusable
 from .lost_replies import options as lost_replies
 from .node_timeouts import describe_node_timeouts
 from .settings import (
@@ -284,7 +284,7 @@ class SessionServerHooks:
         """Reject a project's own fixture if it replaces the application's server with another."""
         __tracebackhide__ = True
         value = yield
-        is_ours = request.fixturename == self._fixture_name and hasattr(value, "count_changes")
+        is_ours = request.fixturename == self._fixture_name and is_reusable(value)
         if is_ours and value is not value_for_fixture(self._config, self._fixture_name):
             raise UnusableFixtureError(_OVERRIDE_ERRORS[self._fixture_name])
         return value

@@ -122,7 +122,7 @@ def get_bool_setting(config: pytest.Config, name: str) -> bool:
 
 def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> LocalCluster:
     """Create a cluster from the settings and the arguments of a factory, without starting it."""
-    from ..local.cluster import THREADS_MODE, LocalCluster
+    from ..local.cluster import THREADS_MODE, LocalCluster, with_internal_options
     from ..local.internal_options import InternalOptions
 
     def choose(own: int | None, name: str) -> int:
@@ -141,7 +141,7 @@ def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> LocalClus
     if (directive := str(directives.get("cluster-node-timeout", ""))).isdigit():
         # The nodes obey the directive, so the summary must report its value.
         node_timeout_ms = int(directive)
-    return LocalCluster(
+    cluster = LocalCluster(
         choose(arguments.primaries, "primaries"),
         choose(arguments.replicas, "replicas"),
         mode=arguments.mode or get_setting(config, "mode") or default_mode,
@@ -153,8 +153,8 @@ def new_cluster(config: pytest.Config, arguments: FactoryArguments) -> LocalClus
         seed=choose_optional(arguments.seed, "seed"),
         options=directives,
         start_timeout_s=get_int_setting(config, "start_timeout"),
-        _internal=InternalOptions(reports_gossip_events=True),
     )
+    return with_internal_options(cluster, InternalOptions(reports_gossip_events=True))
 
 
 @contextlib.contextmanager

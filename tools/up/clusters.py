@@ -9,7 +9,7 @@ from typing import Any
 
 from ..discovery.control_address import ControlAddress
 from ..discovery.state_files import RunningCluster, write_state
-from ..local.cluster import PROCESSES_MODE, LocalCluster
+from ..local.cluster import PROCESSES_MODE, LocalCluster, with_internal_options
 from ..local.internal_options import InternalOptions
 from ..local.shape import HOST
 from ..local.views import NodeView
@@ -27,7 +27,7 @@ def configure_cluster(
     **arguments: Any,
 ) -> LocalCluster:
     """Return an unstarted cluster for the shared options. `arguments` are `LocalCluster`'s."""
-    return LocalCluster(
+    cluster = LocalCluster(
         options.primaries,
         options.replicas,
         mode=PROCESSES_MODE,
@@ -35,15 +35,16 @@ def configure_cluster(
         mix=options.mix,
         node_timeout_ms=options.node_timeout,
         options=directives,
-        _internal=InternalOptions(
-            clients_bypass_relay=not relays_clients,
-            reports_gossip_events=True,
-            default_node_timeout_ms=node_timeout_for(node_count(options)),
-            waits_for_fast_failover=waits_for_fast_failover,
-            on_startup_poll=on_startup_poll,
-        ),
         **arguments,
     )
+    internal_options = InternalOptions(
+        clients_bypass_relay=not relays_clients,
+        reports_gossip_events=True,
+        default_node_timeout_ms=node_timeout_for(node_count(options)),
+        waits_for_fast_failover=waits_for_fast_failover,
+        on_startup_poll=on_startup_poll,
+    )
+    return with_internal_options(cluster, internal_options)
 
 
 @contextlib.contextmanager

@@ -7,8 +7,7 @@ import pytest
 
 from clustrio.node.platforms import shell
 from clustrio.tools.__main__ import main
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
@@ -52,13 +51,14 @@ class HintRunner:
 
 
 def make_cluster(primaries: int, replicas: int = 0, *, formed: bool = True) -> LocalCluster:
-    return LocalCluster(
-        primaries,
-        replicas,
-        mode="processes",
-        formed=formed,
-        node_timeout_ms=_NODE_TIMEOUT_MS,
-        like_redis=False,
-        options=NO_FAST_FAILOVER,
-        _internal=NO_RELAY_OPTIONS,
+    return without_relay(
+        LocalCluster(
+            primaries,
+            replicas,
+            mode="processes",
+            formed=formed,
+            node_timeout_ms=_NODE_TIMEOUT_MS,
+            like_redis=False,
+            options=NO_FAST_FAILOVER,
+        )
     )

@@ -5,9 +5,8 @@ resuming.
 import pytest
 
 from clustrio.tools.local.bootstrap import wait_until_ready
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.cluster import LocalCluster, without_relay
+from clustrio.tools.local.node import Node, reports_ok
 
 from ...support.admin_commands import CLUSTER_KINDS, run_admin, unconfigured_nodes
 
@@ -49,12 +48,12 @@ def test_create_with_one_primary_warns_of_no_automatic_failover() -> None:
     with unconfigured_nodes("redis", 1) as (node,):
         created = run_admin("create", node.address, "--yes").assert_exit_code()
         assert "with 1 primary there is no automatic failover" in created.out
-        assert node.is_ok()
+        assert reports_ok(node)
 
 
 def test_create_omits_failover_warning_for_durable_shard_of_three_nodes() -> None:
     options = {"cluster-durable": "yes", "appendonly": "yes"}
-    with LocalCluster(1, 2, formed=False, options=options, _internal=NO_RELAY_OPTIONS) as cluster:
+    with without_relay(LocalCluster(1, 2, formed=False, options=options)) as cluster:
         addresses = [node.address for node in cluster.nodes]
         three = run_admin("create", *addresses, "--replicas", 2, "--dry-run").assert_exit_code()
         assert "no automatic failover" not in three.out

@@ -5,8 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 
 from ...support.admin_commands import run_admin, unconfigured_nodes
 
@@ -16,7 +15,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
     """A cluster whose first primary was killed and replaced by its replica."""
-    with LocalCluster(3, 1, node_timeout_ms=2000, _internal=NO_RELAY_OPTIONS) as cluster:
+    with without_relay(LocalCluster(3, 1, node_timeout_ms=2000)) as cluster:
         cluster.wait_for_failover(cluster.kill(1), 120)
         yield cluster
 
@@ -66,9 +65,7 @@ def test_check_advises_on_settings_that_delay_or_prevent_failover(cluster: Local
 def test_check_suggests_takeover_only_if_automatic_failover_is_impossible() -> None:
     # Rule out elections from the start, so that the nodes keep their roles even on a busy machine.
     options = {"cluster-fast-failover": "no"}
-    with LocalCluster(
-        3, 1, node_timeout_ms=600_000, options=options, _internal=NO_RELAY_OPTIONS
-    ) as cluster:
+    with without_relay(LocalCluster(3, 1, node_timeout_ms=600_000, options=options)) as cluster:
         first, second, third, *_ = cluster.nodes
         first.kill()
         shown = run_admin("check", third.address).assert_exit_code(1).out

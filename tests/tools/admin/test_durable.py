@@ -13,8 +13,7 @@ from clustrio.tools.admin.dashboard import Dashboard
 from clustrio.tools.admin.durable import DurableShard, ObservedNode, durable_shards
 from clustrio.tools.admin.screen import strip_colors
 from clustrio.tools.discovery.state_files import RunningCluster
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.up.status import query_cluster_status
 
 from ...support.admin_commands import call_once, run_admin
@@ -150,16 +149,14 @@ def test_top_shows_in_sync_count_and_missing_lease_of_durable_shards() -> None:
 def cluster() -> Iterator[LocalCluster]:
     """One durable shard of three nodes."""
     options = {"cluster-durable": "yes", "appendonly": "yes"}
-    with LocalCluster(1, 2, options=options, _internal=NO_RELAY_OPTIONS) as cluster:
+    with without_relay(LocalCluster(1, 2, options=options)) as cluster:
         yield cluster
 
 
 @pytest.mark.slow
 def test_check_fails_while_durable_replica_waits_for_full_sync() -> None:
     options = {"cluster-durable": "yes", "appendonly": "yes"}
-    with LocalCluster(
-        1, 0, mode="processes", options=options, _internal=NO_RELAY_OPTIONS
-    ) as cluster:
+    with without_relay(LocalCluster(1, 0, mode="processes", options=options)) as cluster:
         (first,) = cluster.nodes
         first.call("SET", "key", "value")
         # No full sync can start while this snapshot is being written.
@@ -181,9 +178,7 @@ def test_check_fails_while_durable_replica_waits_for_full_sync() -> None:
 @pytest.mark.slow
 def test_check_hint_recovers_durable_shard_after_power_failure_of_all_nodes() -> None:
     options = {"cluster-durable": "yes", "appendonly": "yes"}
-    with LocalCluster(
-        1, 2, mode="processes", options=options, _internal=NO_RELAY_OPTIONS
-    ) as cluster:
+    with without_relay(LocalCluster(1, 2, mode="processes", options=options)) as cluster:
         first = cluster.nodes[0]
         first.call("SET", "key", "value")
         for node in cluster.nodes:

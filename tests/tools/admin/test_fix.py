@@ -13,7 +13,7 @@ from clustrio.tools.admin.stray_keys import find_stray_keys
 from clustrio.tools.admin.topology import Cluster
 from clustrio.tools.discovery.errors import LocalServerError
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, myself_of
 from clustrio.tools.local.resharding import move_slots
 
 from ...support.admin_commands import (
@@ -216,10 +216,10 @@ def test_half_moved_slot_stays_open_on_target_if_source_refuses_to_resume(
     owner.call("ACL", "SETUSER", "default", "-cluster|setslot")
     try:
         run_admin("fix", third.address, "--yes").assert_exit_code(1)
-        assert SLOT in other.myself().importing
+        assert SLOT in myself_of(other).importing
         with pytest.raises(LocalServerError, match="NOPERM"):
             move_slots(owner, other, SlotSet.of([SLOT]), "keys")
-        assert SLOT in other.myself().importing
+        assert SLOT in myself_of(other).importing
     finally:
         owner.call("ACL", "SETUSER", "default", "+@all")
         run_admin("fix", third.address, "--yes").assert_exit_code()

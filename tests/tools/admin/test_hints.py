@@ -20,7 +20,7 @@ from clustrio.tools.admin.options import command_line_with_overrides, parse_conn
 from clustrio.tools.cli.cli import make_parser
 from clustrio.tools.common.tls import TlsSettings
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ...support.admin_commands import assert_keys_intact, new_cluster, slot_of, write_keys
@@ -145,14 +145,14 @@ def test_add_node_hints_fix_swapped_addresses_and_rebalance_cluster(
         swapped = operator.run("add-node", seed, new_node.address).assert_exit_code(1)
         assert "the addresses are swapped" in swapped.err
         added = operator.follow(swapped)
-        assert len(new_node.cluster_nodes()) == 3
+        assert len(cluster_nodes_of(new_node)) == 3
         unbalanced = operator.run("rebalance", seed, "--weight", f"localhost:{new_node.port}=0.01")
         assert "already balanced" not in unbalanced.assert_exit_code().out
-        assert not new_node.myself().slots
+        assert not myself_of(new_node).slots
         operator.follow(unbalanced)
-        assert 0 < len(new_node.myself().slots) < 100
+        assert 0 < len(myself_of(new_node).slots) < 100
         operator.follow(added)
-        assert len(new_node.myself().slots) in (5461, 5462)
+        assert len(myself_of(new_node).slots) in (5461, 5462)
 
 
 @pytest.mark.slow
@@ -162,7 +162,7 @@ def test_check_suggests_creating_cluster_for_unconfigured_node(operator: HintRun
         found = operator.run("check", first.address).assert_exit_code(1)
         assert f"{first.address} is not in a cluster yet" in found.out
         operator.follow(found, second)
-        assert len(first.myself().slots) == len(second.myself().slots) == 8192
+        assert len(myself_of(first).slots) == len(myself_of(second).slots) == 8192
 
 
 @pytest.mark.slow
@@ -211,7 +211,7 @@ def test_cli_hints_reset_node_of_other_cluster_and_add_missing_replica(
         operator.follow(
             operator.run("add-node", new_node.address, seed.address).assert_exit_code(1)
         )
-        assert not new_node.myself().slots
+        assert not myself_of(new_node).slots
 
         foreign = operator.run("create", replica.address).assert_exit_code(1)
         assert (
@@ -223,7 +223,7 @@ def test_cli_hints_reset_node_of_other_cluster_and_add_missing_replica(
         leave = HINT_COMMAND_PATTERN.findall(foreign.err)[-1]
         assert "--allow-no-replica" in operator.run_line(leave).assert_exit_code(1).err
         operator.run_line(f"{leave} --allow-no-replica").assert_exit_code()
-        assert len(replica.cluster_nodes()) == 1
+        assert len(cluster_nodes_of(replica)) == 1
 
         advised = operator.run("check", seed.address).assert_exit_code()
         assert "no problems found, but " in advised.out
@@ -234,7 +234,7 @@ def test_cli_hints_reset_node_of_other_cluster_and_add_missing_replica(
             line for line in HINT_COMMAND_PATTERN.findall(advised.out) if "--replica" in line
         )
         operator.run_line(line, new_node).assert_exit_code()
-        assert new_node.myself().primary_id == primary.node_id
+        assert myself_of(new_node).primary_id == primary.node_id
         assert "no-replica" not in operator.run("check", seed.address).assert_exit_code().out
         # This hint adds the same replica, which is then already there.
         operator.follow(refused, new_node)
@@ -258,7 +258,7 @@ def test_check_hint_ends_the_wait_of_a_restarted_replica(operator: HintRunner) -
         command = HINT_COMMAND_PATTERN.findall(hint)[0]
         assert command.endswith("--force")
         operator.run_line(command).assert_exit_code()
-        assert replica.myself().slots
+        assert myself_of(replica).slots
 
 
 @pytest.mark.slow
@@ -292,7 +292,7 @@ def test_check_hint_promotes_replica_of_wiped_primary_without_losing_keys(
             refused = operator.run(args[0], seed.address, *args[1:], "--yes").assert_exit_code(1)
             assert "--allow-data-loss" in refused.err
         operator.run_line(HINT_COMMAND_PATTERN.findall(hint)[0]).assert_exit_code()
-        wait_for(lambda: replica.myself().slots)
+        wait_for(lambda: myself_of(replica).slots)
         assert replica.call("DBSIZE") == 1
 
 
@@ -307,7 +307,7 @@ def test_add_node_reports_existing_members_role_without_changing_it(
         assert replica in operator.follow(refused).out
     assert "a primary with 5," in operator.run("add-node", other, seed).assert_exit_code(1).err
     operator.run("add-node", replica, seed, "--replica").assert_exit_code()
-    assert shared_cluster.node(6).myself().primary_id == shared_cluster.node(3).node_id
+    assert myself_of(shared_cluster.node(6)).primary_id == shared_cluster.node(3).node_id
 
 
 @pytest.mark.slow
@@ -320,7 +320,7 @@ def test_hint_of_interrupted_reshard_moves_only_remaining_slots(
 ) -> None:
     move_slot = SlotMover.move_slot
     target = shared_cluster.node(2)
-    before = len(target.myself().slots)
+    before = len(myself_of(target).slots)
 
     def move_three(mover: SlotMover, *arguments: object) -> None:
         if mover.stats.moved_slot_count == 3:
@@ -333,7 +333,7 @@ def test_hint_of_interrupted_reshard_moves_only_remaining_slots(
         stopped = operator.run("reshard", *args, "--slots=5", "--quiet").assert_exit_code(1)
     shared_cluster.wait_for_ok()
     operator.follow(stopped)
-    assert len(target.myself().slots) == before + 5
+    assert len(myself_of(target).slots) == before + 5
 
 
 @pytest.mark.slow
@@ -408,7 +408,7 @@ def test_cli_hints_replace_dead_primaries_with_and_without_replica(operator: Hin
             in operator.run("check", seed).assert_exit_code(1).out
         )
         operator.follow(refused)
-        assert cluster.node(5).myself().slots
+        assert myself_of(cluster.node(5)).slots
         # Following the hint a second time must not start another failover.
         operator.run_line(HINT_COMMAND_PATTERN.findall(refused.err)[0]).assert_exit_code(1)
         operator.run("del-node", seed, lost.address).assert_exit_code()
@@ -431,7 +431,7 @@ def test_replicate_hint_drains_primary_without_losing_keys(operator: HintRunner)
         written = write_keys(cluster, 20)
         seed, owner = cluster.addresses
         operator.follow(operator.run("replicate", seed, owner, seed).assert_exit_code(1))
-        assert len(cluster.node(1).myself().slots) == 16_384
+        assert len(myself_of(cluster.node(1)).slots) == 16_384
         assert cluster.node(1).call("DBSIZE") == len(written)
 
 

@@ -9,8 +9,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND, ServerProcess
 
@@ -112,12 +111,8 @@ def test_cluster_call_runs_command_on_all_nodes_and_prints_each_reply(
 
 
 def test_cluster_info_does_not_double_count_keys_with_forwarding_enabled() -> None:
-    with LocalCluster(
-        2,
-        0,
-        node_timeout_ms=LONG_NODE_TIMEOUT_MS,
-        options={"cluster-forward": "yes"},
-        _internal=NO_RELAY_OPTIONS,
+    with without_relay(
+        LocalCluster(2, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options={"cluster-forward": "yes"})
     ) as forwarding:
         forwarding.client().set("key", "value")
         assert "1 key" in run_admin("info", forwarding.nodes[0].address).assert_exit_code().out

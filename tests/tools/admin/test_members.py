@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of
 from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND, ServerProcess
 
 from ...support.admin_commands import (
@@ -125,7 +125,7 @@ def test_add_node_rejects_node_that_already_owns_slots(flushed_cluster: LocalClu
             "add-node", other.nodes[0].address, flushed_cluster.nodes[0].address
         ).assert_exit_code(1)
     assert "owns 16384 slots" in refused.err
-    assert len(flushed_cluster.nodes[0].cluster_nodes()) == 3
+    assert len(cluster_nodes_of(flushed_cluster.nodes[0])) == 3
 
 
 def test_del_node_removes_dead_node_from_all_members(cluster: LocalCluster, new_node: Node) -> None:
@@ -133,7 +133,7 @@ def test_del_node_removes_dead_node_from_all_members(cluster: LocalCluster, new_
     met = run_admin("meet", address, new_node.address, "--json").assert_exit_code().document
     new_node.kill()
     run_admin("del-node", address, met["id"], "--yes").assert_exit_code()
-    assert all(len(node.cluster_nodes()) == 3 for node in cluster.nodes)
+    assert all(len(cluster_nodes_of(node)) == 3 for node in cluster.nodes)
 
 
 @pytest.mark.nightly

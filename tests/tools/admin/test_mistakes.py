@@ -18,6 +18,7 @@ from clustrio.tools.admin import cli
 from clustrio.tools.admin.connection import ServerUrl, parse_url
 from clustrio.tools.admin.options import command_line_with_overrides
 from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.node import cluster_nodes_of, myself_of
 
 from ...support.admin_commands import run_admin, write_keys
 from ...support.waiting import wait_for
@@ -63,7 +64,7 @@ def shared() -> Iterator[LocalCluster]:
 @pytest.fixture
 def cluster(shared: LocalCluster) -> LocalCluster:
     """Two shards with replicas and keys. Node 5 is a dead member."""
-    if len(shared.nodes) != 5 or {*shared.node(1).cluster_nodes()} != {n.node_id for n in shared}:
+    if len(shared.nodes) != 5 or {*cluster_nodes_of(shared.node(1))} != {n.node_id for n in shared}:
         shared.reset()
         write_keys(shared, _KEY_COUNT)
         shared.add_node().kill()
@@ -85,7 +86,7 @@ def _mistakes(template: str, values: dict[str, str]) -> Iterator[list[str]]:
 def _has_all_keys_twice(cluster: LocalCluster) -> bool:
     owners = cluster.current_primaries()
     replicas = [node for node in cluster if node.is_up and node.role == "replica"]
-    copies = {node.myself().primary_id: node.info("keyspace") for node in replicas}
+    copies = {myself_of(node).primary_id: node.info("keyspace") for node in replicas}
     return sum(node.call_int("DBSIZE") for node in owners) == _KEY_COUNT and all(
         copies.get(node.node_id) == node.info("keyspace") for node in owners
     )
@@ -116,7 +117,7 @@ def test_mistaken_arguments_lose_nothing_and_refusals_suggest_a_next_step(
             assert not result.code or re.search(r"next: |: (expected|give|start|use) ", output), (
                 output
             )
-            assert len(foreign.node(1).cluster_nodes()) == 1, args
+            assert len(cluster_nodes_of(foreign.node(1))) == 1, args
             assert foreign.node(1).call("DBSIZE") == _KEY_COUNT, args
             wait_for(lambda: _has_all_keys_twice(cluster))
 
@@ -140,7 +141,7 @@ def test_del_node_refuses_to_move_keys_that_the_target_would_evict(operator: Hin
         target.call("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-lru")
         refused = operator.run("del-node", *cluster.addresses, "--yes").assert_exit_code(1)
         assert "would evict keys" in refused.err
-        assert len(source.myself().slots) == 8192
+        assert len(myself_of(source).slots) == 8192
 
 
 @pytest.mark.slow

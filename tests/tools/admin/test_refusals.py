@@ -9,7 +9,7 @@ from clustrio.tools.admin.connection import Connection, ConnectionOptions
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.admin.joining import require_can_meet
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of
 from clustrio.tools.local.ports import ReservedClusterPorts
 
 from .hints import HintRunner, make_cluster
@@ -82,10 +82,10 @@ def test_meet_resumes_if_only_the_new_node_lists_the_cluster(operator: HintRunne
             seed.call("CLUSTER", "FORGET", new.node_id)
             seed.call("CLUSTER", "SAVECONFIG")
             seed.restart()
-        assert seed.node_id in new.cluster_nodes()
-        assert new.node_id not in seed.cluster_nodes()
+        assert seed.node_id in cluster_nodes_of(new)
+        assert new.node_id not in cluster_nodes_of(seed)
         operator.run("meet", seed.address, new.address).assert_exit_code()
-        assert new.node_id in seed.cluster_nodes()
+        assert new.node_id in cluster_nodes_of(seed)
 
 
 def test_meet_rejects_empty_primary_of_another_cluster(
@@ -140,4 +140,4 @@ def test_del_node_refuses_node_with_hidden_keys_of_a_migration(operator: HintRun
         target.call("CLUSTER", "SYNCSLOTS", "KEYS", "{06S}key", "=", "value")
         assert target.call("DBSIZE") == 0
         assert "has keys of a slot migration" in operator.run(*remove).assert_exit_code(1).err
-        assert target.node_id in source.cluster_nodes()
+        assert target.node_id in cluster_nodes_of(source)

@@ -15,7 +15,7 @@ from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.dev.browser import Browser, ColorScheme
 from clustrio.tools.dev.docs.check import ACCESSIBILITY_CHECK_SCRIPT, AXE_PACKAGE
 from clustrio.tools.dev.docs.simulator.build import fetch_npm_package
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, with_internal_options
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.up.control.port import ControlPort
@@ -213,11 +213,9 @@ def test_empty_data_browser_only_suggests_a_node_that_answers(browser: Browser) 
 )
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     server = None if request.param == "clustrio" else request.param
-    with LocalCluster(
-        mode="processes",
-        server=server,
-        node_timeout_ms=2000,
-        _internal=InternalOptions(reports_gossip_events=True, clients_bypass_relay=True),
+    with with_internal_options(
+        LocalCluster(mode="processes", server=server, node_timeout_ms=2000),
+        InternalOptions(reports_gossip_events=True, clients_bypass_relay=True),
     ) as cluster:
         cluster.wait_for_ok()
         with cluster.client() as client, client.pipeline() as pipeline:

@@ -20,7 +20,7 @@ from clustrio.tools.cache.connections.event_loops import (
 )
 from clustrio.tools.cache.connections.servers import ServerConnections
 from clustrio.tools.local.fault_kinds import CLUSTER, FAULT_KINDS, SERVER, faults_of
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of, myself_of
 
 from ...support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 
@@ -125,7 +125,7 @@ def _wait_until_all_nodes_list_replicas(cluster: LocalCluster) -> None:
 def _cluster(cluster: LocalCluster, quorum: int) -> Deployment:
     target = cluster.node(2)
     replica = cluster.node(5)
-    slots = target.myself().slots
+    slots = myself_of(target).slots
     target_id = target.node_id
     cluster.wait_for_ok()
     if quorum > 1:
@@ -152,7 +152,7 @@ def _cluster(cluster: LocalCluster, quorum: int) -> Deployment:
             for node in cluster.nodes:
                 if node is not target:
                     node.call("CLUSTER", "FORGET", target_id)
-                    bus_port = node.launch_plan.ports.announced_bus_port
+                    bus_port = internals_of(node).plan.ports.announced_bus_port
                     target.call("CLUSTER", "MEET", "127.0.0.1", node.port, bus_port)
             cluster.wait_for(lambda: target.call("CLUSTER", "REPLICATE", replica.node_id))
         cluster.wait_for_ok()

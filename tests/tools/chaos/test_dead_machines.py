@@ -38,6 +38,7 @@ from clustrio.tools.dev.workloads.outages import (
 )
 from clustrio.tools.dev.workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
 from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.node import internals_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly, pytest.mark.posix, pytest.mark.nftables]
 
@@ -53,7 +54,7 @@ def inject_faults(cluster: LocalCluster, outages_s: list[float]) -> None:
         is_dead = number % 2 == 0
         primary = cluster.primary_of(key)
         (replica,) = cluster.replicas_of(primary)
-        with closing(primary.connect(timeout_s=60)) as old_connection:
+        with closing(internals_of(primary).connect(timeout_s=60)) as old_connection:
             old_connection.call("SET", key, "stale")
             primary.pause()
             paused_s = time.monotonic()

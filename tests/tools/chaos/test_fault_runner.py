@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Callable
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from attrs import Factory, define
@@ -18,7 +19,7 @@ from clustrio.tools.local.engine import ProcessState
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.faults import Fault
 from clustrio.tools.local.links import CLIENTS_ENDPOINT_INDEX, LinkFaults
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, NodeInternals
 
 from ...support.node_plans import make_node_plans
 from ...support.waiting import GENEROUS_TIMEOUT_S, wait_for
@@ -38,7 +39,8 @@ class FakeNode(Node):
     """A fake node without a process."""
 
     def __init__(self, index: int, cluster: LocalCluster) -> None:
-        super().__init__(make_node_plans()[index], None, cluster)  # type: ignore[arg-type]
+        engine: Any = SimpleNamespace(state=lambda index: self.process_state)
+        super().__init__(NodeInternals(make_node_plans()[index], engine, cluster))
         self.states: set[str] = set()
 
     @property
@@ -61,8 +63,9 @@ class FakeCluster(LocalCluster):
 
     def __init__(self) -> None:
         super().__init__()
-        self.nodes = [FakeNode(index, self) for index in range(6)]
-        self._relay = FakeRelay()  # type: ignore[assignment]
+        resources: Any = SimpleNamespace(relay=FakeRelay())
+        self._supervisor.resources = resources
+        self._supervisor.nodes = [FakeNode(index, self) for index in range(6)]
 
     def nodes_in_state(self, state: str) -> list[int]:
         fake_nodes = [node for node in self.nodes if isinstance(node, FakeNode)]
@@ -93,7 +96,7 @@ class FakeCluster(LocalCluster):
 
     @property
     def rules(self) -> LinkFaults:
-        return self.relay.rules
+        return self._network.relay.rules
 
     def disconnected_peers(self, node: int) -> set[int]:
         """Return the peers whose links to this node are cut in both directions."""

@@ -20,8 +20,7 @@ from clustrio.tools.chaos.history import (
 from clustrio.tools.chaos.plan import FaultPlan, Guarantees, Plan, WorkloadPlan, plan_from_dict
 from clustrio.tools.chaos.run import run_load_on_existing_cluster, run_plan
 from clustrio.tools.chaos.verdict import check_history
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 
 pytestmark = pytest.mark.slow
 
@@ -111,7 +110,7 @@ def test_chaos_run_detects_lost_writes_when_all_nodes_crash() -> None:
 @pytest.mark.nightly
 def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> None:
     plan = evolve(load_plan("baseline"), duration_s=1.0, workloads=(WorkloadPlan("append"),))
-    with LocalCluster(3, 0, node_timeout_ms=2000, seed=1, _internal=NO_RELAY_OPTIONS) as cluster:
+    with without_relay(LocalCluster(3, 0, node_timeout_ms=2000, seed=1)) as cluster:
         history = run_load_on_existing_cluster(
             plan, Address(cluster.nodes[1].host, cluster.nodes[1].port)
         )

@@ -27,8 +27,7 @@ from clustrio.tools.cli import connection
 from clustrio.tools.cli.cli import main
 from clustrio.tools.cli.connection import ClusterConnection
 from clustrio.tools.common import wire
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
@@ -45,9 +44,7 @@ SECOND_SHARD_KEY = "a"
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(
-        2, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, seed=1, _internal=NO_RELAY_OPTIONS
-    ) as cluster:
+    with without_relay(LocalCluster(2, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, seed=1)) as cluster:
         assert key_slot(FIRST_SHARD_KEY.encode()) < 8192 <= key_slot(SECOND_SHARD_KEY.encode())
         yield cluster
 
@@ -111,12 +108,10 @@ def test_cli_prints_crossslot_hint_to_stderr_without_terminal(
 def test_cli_keyspace_commands_cover_all_shards_or_warn(
     capfd: pytest.CaptureFixture[str], forwards: str
 ) -> None:
-    with LocalCluster(
-        2,
-        0,
-        node_timeout_ms=LONG_NODE_TIMEOUT_MS,
-        options={"cluster-forward": forwards},
-        _internal=NO_RELAY_OPTIONS,
+    with without_relay(
+        LocalCluster(
+            2, 0, node_timeout_ms=LONG_NODE_TIMEOUT_MS, options={"cluster-forward": forwards}
+        )
     ) as cluster:
         shell = CliRunner(cluster, capfd)
         for key in (FIRST_SHARD_KEY, SECOND_SHARD_KEY, "other"):

@@ -4,7 +4,7 @@ from typing import Final
 
 import pytest
 
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, with_internal_options
 from clustrio.tools.local.internal_options import InternalOptions
 
 #: The timeout can be short, because all nodes run on this machine.
@@ -27,5 +27,7 @@ def new_cluster(
     # Unlike an explicit timeout, a default is increased if the machine is too busy for it.
     internal = InternalOptions(default_node_timeout_ms=node_timeout_ms)
     if mode == "redis":
-        return LocalCluster(primaries, replicas, server="redis-server", seed=1, _internal=internal)
-    return LocalCluster(primaries, replicas, mode=mode, seed=1, _internal=internal)
+        return with_internal_options(
+            LocalCluster(primaries, replicas, server="redis-server", seed=1), internal
+        )
+    return with_internal_options(LocalCluster(primaries, replicas, mode=mode, seed=1), internal)

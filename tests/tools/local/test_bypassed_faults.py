@@ -11,6 +11,7 @@ from typing import Any, Final
 import pytest
 
 from clustrio import Fault, LocalCluster, LocalServerError, Server
+from clustrio.tools.local.cluster import supervisor_of
 from clustrio.tools.local.errors import NotSupportedError
 from clustrio.tools.local.ports import HOST, reserve_port
 
@@ -134,7 +135,7 @@ def test_cluster_rejects_faults_that_clients_could_bypass(
         for inject in CLIENT_FAULTS:
             with pytest.raises(NotSupportedError, match=f"node 1 has {listener} set"):
                 inject(cluster)
-        assert not cluster.history
+        assert not supervisor_of(cluster).history.entries
         for inject in PEER_FAULTS:
             inject(cluster).undo()
         # The node has the same listeners when it returns.
@@ -153,7 +154,7 @@ def test_cluster_rejects_faults_that_tls_replication_would_bypass(listeners: Lis
         for inject in PEER_FAULTS:
             with pytest.raises(NotSupportedError, match="node 1 has tls-replication"):
                 inject(cluster)
-        assert not cluster.history
+        assert not supervisor_of(cluster).history.entries
 
 
 def test_cluster_notices_a_tls_port_that_a_client_has_opened(listeners: Listeners) -> None:

@@ -21,7 +21,7 @@ import clustrio
 from clustrio.node.platforms import children
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, supervisor_of
 from clustrio.tools.local.errors import (
     LocalServerError,
     NodeDownError,
@@ -29,7 +29,9 @@ from clustrio.tools.local.errors import (
     NotSupportedError,
     WaitTimeoutError,
 )
+from clustrio.tools.local.node import cluster_nodes_of
 from clustrio.tools.local.threads import NodeThread
+from clustrio.tools.local.views import views_in
 
 from ...support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 from .clusters import NODE_TIMEOUT_MS, new_cluster
@@ -66,7 +68,7 @@ def test_local_cluster_serves_keys_and_all_nodes_agree_on_topology(
     assert client.get("key7") == b"7"
     snapshot = cluster.topology_snapshot()
     assert snapshot.nodes_agree
-    assert len(snapshot.views) == 6
+    assert len(views_in(snapshot)) == 6
     assert str(snapshot).count("state ok") == 6
     assert {cluster.primary_of(f"key{number}").index for number in range(20)} == {0, 1, 2}
 
@@ -120,7 +122,7 @@ def test_paused_node_is_flagged_as_failing_and_recovers_after_resume(cluster: Lo
 
 
 def health_seen_by(cluster: LocalCluster, viewer: int, seen: int) -> str:
-    lines = cluster.node(viewer).cluster_nodes().values()
+    lines = cluster_nodes_of(cluster.node(viewer)).values()
     address = cluster.node(seen).address
     return next(line.failure_flag for line in lines if str(line.address) == address)
 
@@ -152,13 +154,13 @@ def test_local_cluster_reset_undoes_failover_that_happens_during_reset(
 ) -> None:
     def start_badly(*, is_fresh: bool) -> None:
         monkeypatch.undo()
-        cluster._wait_for_start(is_fresh=is_fresh)
+        supervisor_of(cluster)._wait_for_start(is_fresh=is_fresh)
         cluster.failover(2, "TAKEOVER")
         cluster.wait_for_ok()
 
     with new_cluster(primaries=1) as cluster:
         cluster.kill(2)
-        monkeypatch.setattr(cluster, "_wait_for_start", start_badly)
+        monkeypatch.setattr(supervisor_of(cluster), "_wait_for_start", start_badly)
         cluster.reset()
         assert [node.role for node in cluster] == ["primary", "replica"]
 
@@ -174,7 +176,7 @@ def test_add_node_retries_lost_cluster_meet(
             "call",
             lambda *args: lost.pop() if args[:2] in lost else call(*args),
         )
-        assert len(cluster.add_node().cluster_nodes()) == 2
+        assert len(cluster_nodes_of(cluster.add_node())) == 2
 
 
 # ---- failover ------------------------------------------------------------------------------------
@@ -380,7 +382,7 @@ def test_local_cluster_rejects_invalid_settings_with_clear_errors() -> None:
         LocalCluster(mode="threads", server="redis-server")
     idle = LocalCluster()
     with pytest.raises(LocalServerError, match="is not running"):
-        idle.engine.close()
+        supervisor_of(idle).engine.close()
     with pytest.raises(NodeStartError, match="no-such-directive"):
         LocalCluster(options={"no-such-directive": "1"}).start()
     with pytest.raises(NodeStartError, match="no-such-directive"):
@@ -444,7 +446,7 @@ def test_closing_local_cluster_removes_its_processes_and_directory(mode: str) ->
     assert not directory.exists()
     assert mode == "threads" or not children.is_alive(pid)
     with pytest.raises(LocalServerError):
-        cluster.engine.pid(0)
+        supervisor_of(cluster).engine.pid(0)
 
 
 def test_local_cluster_keeps_user_supplied_directory() -> None:

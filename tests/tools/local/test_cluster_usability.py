@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 import clustrio
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, with_internal_options
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.internal_options import InternalOptions
 
@@ -78,7 +78,9 @@ def test_local_cluster_increases_default_node_timeout_that_is_too_short_to_form(
     timeout.
     """
     monkeypatch.setattr("clustrio.tools.local.cluster_lifecycle._STARTUP_STALL_TIMEOUT_S", 0.3)
-    with LocalCluster(3, 0, _internal=InternalOptions(default_node_timeout_ms=1)) as cluster:
+    with with_internal_options(
+        LocalCluster(3, 0), InternalOptions(default_node_timeout_ms=1)
+    ) as cluster:
         assert cluster.node_timeout_ms > 1
         reply = cluster.nodes[2].call("CONFIG", "GET", "cluster-node-timeout")
         assert reply == [b"cluster-node-timeout", b"%d" % cluster.node_timeout_ms]

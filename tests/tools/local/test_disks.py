@@ -10,7 +10,7 @@ from clustrio.node.platforms import children
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import NodeDownError, NodeStartError, NotSupportedError
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of
 
 from ...support.admin_commands import run_admin
 from ...support.waiting import LONG_NODE_TIMEOUT_MS
@@ -28,7 +28,7 @@ def shared(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
 @pytest.fixture
 def cluster(shared: LocalCluster) -> LocalCluster:
     shared.reset()
-    if shared.nodes[0].launch_plan.server_command and not children.CAN_BLOCK_FILE_WRITES:
+    if internals_of(shared.nodes[0]).plan.server_command and not children.CAN_BLOCK_FILE_WRITES:
         with pytest.raises(NotSupportedError, match="external server requires Linux"):
             shared.fill_disk(1)
         pytest.skip("only Linux can fill the disk of an external server")

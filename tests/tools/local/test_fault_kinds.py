@@ -26,7 +26,7 @@ def public_methods(cls: type) -> dict[str, inspect.Signature]:
     return {
         name: inspect.signature(method)
         for name, method in inspect.getmembers(cls, inspect.isfunction)
-        if not name.startswith("_") and "Internal to this package" not in (method.__doc__ or "")
+        if not name.startswith("_")
     }
 
 

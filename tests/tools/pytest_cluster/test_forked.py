@@ -58,7 +58,8 @@ def test_child_without_fixture():
 
 def test_parent_is_unharmed(application, redis_{kind}_proc):
     assert application.incr("hits") == 1
-    assert redis_{kind}_proc.find_crash() is None
+    from clustrio.tools.local.reuse import find_crash
+    assert find_crash(redis_{kind}_proc) is None
 """
 
 

@@ -13,7 +13,7 @@ from clustrio.node.config.syntax import quote_arg
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.sentinel import SENTINEL_COMMAND, LocalSentinel, SentinelNode
+from clustrio.tools.local.sentinel import SENTINEL_COMMAND, LocalSentinel, SentinelNode, process_of
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, REDIS_SERVER_COMMAND
 from clustrio.tools.sentinel.config_file import parse_configuration
 from clustrio.tools.sentinel.core.messages import Input
@@ -77,13 +77,13 @@ def test_sentinel_config_file_works_with_redis_sentinel_and_back() -> None:
         for command in (REDIS_SERVER_COMMAND, SENTINEL_COMMAND):
             args = [*command, str(config), "--sentinel"]
             node = SentinelNode("next", ours.port, ours.directory, args)
-            node.start()
+            process_of(node).start()
             try:
                 wait_for(lambda node=node: responds_to_ping(node))  # type: ignore[misc]
                 assert node.call("SENTINEL", "MYID") == my_id
                 assert len(sentinel_list_reply(node, "REPLICAS")) == 1
             finally:
-                node.kill()
+                process_of(node).kill()
 
 
 def responds_to_ping(node: SentinelNode) -> bool:

@@ -9,7 +9,7 @@ import trustme
 
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.sentinel import SENTINEL_COMMAND, SentinelNode
+from clustrio.tools.local.sentinel import SENTINEL_COMMAND, SentinelNode, process_of
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ...support.waiting import wait_for
@@ -46,8 +46,8 @@ def test_sentinels_monitor_and_discover_peers_with_tls_and_passwords(tmp_path: P
             head = f"port {plain}\nbind 127.0.0.1\ndir {directory}\n"
             (directory / "conf").write_text(head + tls + "\n".join(lines) + "\n")
             node = SentinelNode(name, plain, directory, [*command, str(directory / "conf")])
-            node.start()
-            stack.callback(node.kill)
+            process_of(node).start()
+            stack.callback(process_of(node).kill)
             return node
 
         tls_port = port()

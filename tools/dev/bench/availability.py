@@ -23,7 +23,7 @@ from clustrio.tools.chaos.plan import FaultPlan
 from clustrio.tools.chaos.run import run_plan
 from clustrio.tools.chaos.verdict import check_history
 from clustrio.tools.common.wire import Argument, Reply
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, supervisor_of
 from clustrio.tools.local.errors import LocalServerError
 
 from ..workloads.backup import fill_cluster
@@ -258,7 +258,7 @@ def _lose_zone() -> Sample:
         packets = packets_of([node.pid for node in victims])
         fault_at_s = time.monotonic()
         for node in victims:
-            cluster.engine.pause(node.index)
+            supervisor_of(cluster).engine.pause(node.index)
         drop_packets(*packets)
         outage_s = max(wait_for_write(node, key, fault_at_s) for node, key in survivors.items())
         return Sample(CLUSTRIO, {"outage_s": outage_s})

@@ -18,8 +18,7 @@ from attrs import frozen
 
 from clustrio.node.platforms import children
 from clustrio.tools.common.wire import CallError, connect, encode
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import HOST, NO_FAST_FAILOVER
 
@@ -64,15 +63,16 @@ class PrimaryUnderLoad:
 
 def _new_shard(name: str, command: ClusterServer) -> LocalCluster:
     options = DURABLE_OPTIONS if name == DURABLE else {"appendonly": "yes"}
-    return LocalCluster(
-        primaries=1,
-        replicas=2,
-        mode="processes",
-        server=command,
-        node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
-        like_redis=False,
-        options={**NO_FAST_FAILOVER, **options},
-        _internal=NO_RELAY_OPTIONS,
+    return without_relay(
+        LocalCluster(
+            primaries=1,
+            replicas=2,
+            mode="processes",
+            server=command,
+            node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
+            like_redis=False,
+            options={**NO_FAST_FAILOVER, **options},
+        )
     )
 
 

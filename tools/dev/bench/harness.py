@@ -4,7 +4,7 @@ import subprocess
 import sys
 from typing import Final
 
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, supervisor_of
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.node import Node
 
@@ -42,7 +42,7 @@ def inject_fault(cluster: LocalCluster, fault: str, victim: Node) -> float:
         victim.kill()
     else:
         victim.pause()
-    fault_at_s, _ = cluster.history[-1]
+    fault_at_s, _ = supervisor_of(cluster).history.entries[-1]
     if fault == DEAD_MACHINE:
         drop_packets(*packets_of([victim.pid]))
     return fault_at_s

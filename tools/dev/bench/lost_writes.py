@@ -18,10 +18,15 @@ from attrs import frozen
 
 from clustrio.tools.chaos.allowed_loss import FAST_FAILOVER_LEASE_MS, Failure, allowed_loss
 from clustrio.tools.common.wire import CallError, LocalConnection
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import (
+    LocalCluster,
+    network_of,
+    supervisor_of,
+    with_internal_options,
+)
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.local.links import LinkDelay
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of
 
 from ..workloads.outages import DURABLE_OPTIONS, SETTLE_S, fixed_node_timeout, key_served_by
 from .harness import DURABLE, ClusterServer, cluster_servers
@@ -107,7 +112,7 @@ class _Trial:
 
 def _connect(node: Node) -> LocalConnection:
     """Connect to a node, bypassing the relay."""
-    return LocalConnection(node.launch_plan.ports.port, _WRITE_TIMEOUT_S)
+    return LocalConnection(internals_of(node).plan.ports.port, _WRITE_TIMEOUT_S)
 
 
 def _delete_data_files(node: Node) -> None:
@@ -131,10 +136,10 @@ def _crash_all(trial: _Trial, while_down: Callable[[], object] = lambda: None) -
     cluster = trial.cluster
     # Freeze them first, so that no node reacts to the crash of another.
     for node in cluster.nodes:
-        cluster.engine.pause(node.index)
+        supervisor_of(cluster).engine.pause(node.index)
     for node in cluster.nodes:
-        node.close_connection()
-        cluster.engine.kill(node.index)
+        internals_of(node).close_connection()
+        supervisor_of(cluster).engine.kill(node.index)
     while_down()
     for node in cluster.nodes:
         cluster.restart(node, wait=False)
@@ -190,11 +195,13 @@ def _restart_without_aof(trial: _Trial) -> None:
 def _crash_while_replica_lags(trial: _Trial) -> None:
     cluster = trial.cluster
     primary = trial.primary
-    links = cluster.links_between(primary, trial.replica, one_way=True)
-    cluster.relay.update_link_faults(lambda rules: rules.add(links, LinkDelay(bytes_per_s=100_000)))
+    links = network_of(cluster).links_between(primary, trial.replica, one_way=True)
+    network_of(cluster).relay.update_link_faults(
+        lambda rules: rules.add(links, LinkDelay(bytes_per_s=100_000))
+    )
     # A durable shard only acknowledges writes as fast as the replica receives them.
     deadline_s = time.monotonic() + _NODE_TIMEOUT_S
-    with closing(primary.connect()) as connection:
+    with closing(internals_of(primary).connect()) as connection:
         while len(trial.writes) < 10_000 and time.monotonic() < deadline_s:
             trial.write(primary, connection, 100)
         connection.call("WAITAOF", 1, 0, 0)
@@ -237,18 +244,20 @@ FAULTS: Final[Mapping[str, Fault]] = {
 
 def run_trial(fault: Fault, name: str, server: ClusterServer) -> Sample:
     """Inject a fault into a new cluster. Raise LocalServerError if the cluster doesn't recover."""
-    cluster = LocalCluster(
-        mode="processes",
-        server=server,
-        node_timeout_ms=1000 * _NODE_TIMEOUT_S,
-        options={
-            **fixed_node_timeout(1000 * _NODE_TIMEOUT_S),
-            "appendonly": "yes" if fault.has_aof else "no",
-            "repl-diskless-sync-delay": "0",
-            **(DURABLE_OPTIONS if name == DURABLE else {}),
-        },
-        like_redis=False,
-        _internal=InternalOptions(uses_relay=fault.uses_relay, uses_test_presets=False),
+    cluster = with_internal_options(
+        LocalCluster(
+            mode="processes",
+            server=server,
+            node_timeout_ms=1000 * _NODE_TIMEOUT_S,
+            options={
+                **fixed_node_timeout(1000 * _NODE_TIMEOUT_S),
+                "appendonly": "yes" if fault.has_aof else "no",
+                "repl-diskless-sync-delay": "0",
+                **(DURABLE_OPTIONS if name == DURABLE else {}),
+            },
+            like_redis=False,
+        ),
+        InternalOptions(uses_relay=fault.uses_relay, uses_test_presets=False),
     )
     done = threading.Event()
     with cluster, ThreadPoolExecutor(1) as pool:

@@ -21,10 +21,9 @@ from attrs import evolve, frozen
 from clustrio.node.resp.encoder import pack_many_strings
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.local.bootstrap import wait_for_agreement
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, myself_of
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from ..workloads.checked import CheckedWorkload, PerThreadStringsModel
@@ -257,19 +256,20 @@ def _clusters(
     with ExitStack() as stack:
         nodes: dict[str, Sequence[Node]] = {}
         for name, command in servers.items():
-            cluster = LocalCluster(
-                3,
-                replicas,
-                mode="processes",
-                server=command,
-                node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
-                like_redis=False,
-                options={
-                    **NO_FAST_FAILOVER,
-                    "appendonly": "yes" if replicas else "no",
-                    "auto-aof-rewrite-percentage": "0",
-                },
-                _internal=NO_RELAY_OPTIONS,
+            cluster = without_relay(
+                LocalCluster(
+                    3,
+                    replicas,
+                    mode="processes",
+                    server=command,
+                    node_timeout_ms=DEFAULT_NODE_TIMEOUT_MS,
+                    like_redis=False,
+                    options={
+                        **NO_FAST_FAILOVER,
+                        "appendonly": "yes" if replicas else "no",
+                        "auto-aof-rewrite-percentage": "0",
+                    },
+                )
             )
             nodes[name] = stack.enter_context(cluster).nodes
         yield nodes
@@ -281,7 +281,7 @@ def _measure_in(
     for name, nodes in clusters.items():
         if nodes[2].serves(0):
             # Return the slots of the previous case, which are empty by now.
-            _, last = nodes[2].myself().slots.ranges()[0]
+            _, last = myself_of(nodes[2]).slots.ranges()[0]
             move_atomically(name, nodes[2], nodes[0], range(last + 1))
             wait_for_agreement(nodes)
         _fill_slots(nodes[0], size)

@@ -12,7 +12,7 @@ from attrs import frozen
 
 from clustrio.node.platforms import children
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of
 
 from ..workloads.outages import SETTLE_S, fixed_node_timeout, key_served_by, wait_for_write
 from ..workloads.production import production_cluster
@@ -53,7 +53,7 @@ _QUICK_RUN: Final = _RunSize(cluster_count=1, shard_count=4, fault_count=1, idle
 
 def _bus_bytes(nodes: Sequence[Node]) -> int:
     """Return the bytes sent over all open bus connections, according to the kernel."""
-    ports = {str(node.launch_plan.ports.bus_port) for node in nodes}
+    ports = {str(internals_of(node).plan.ports.bus_port) for node in nodes}
     command = ["ss", "--tcp", "--info", "--numeric", "--oneline", "--no-header"]
     total = 0
     for line in subprocess.check_output(command, text=True).splitlines():

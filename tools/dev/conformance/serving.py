@@ -4,8 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster, without_relay
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 PRIMARY_COUNT: Final = 3
@@ -22,12 +21,9 @@ def running_server(*, is_cluster: bool) -> Iterator[int]:
         return
     options = {"cluster-forward": "yes", "maxclients": "10000"}
     # A relay needs two descriptors for each connection of all nodes, and some tests open thousands.
-    with LocalCluster(
-        PRIMARY_COUNT,
-        0,
-        mode=PROCESSES_MODE,
-        node_timeout_ms=1000 * TIMEOUT_S,
-        options=options,
-        _internal=NO_RELAY_OPTIONS,
+    with without_relay(
+        LocalCluster(
+            PRIMARY_COUNT, 0, mode=PROCESSES_MODE, node_timeout_ms=1000 * TIMEOUT_S, options=options
+        )
     ) as nodes:
         yield nodes.nodes[0].port

@@ -25,8 +25,7 @@ from attrs import frozen
 from clustrio.node.cluster_client.replies import ReplyReader, TypedReply
 from clustrio.tools.cli.command_syntax import find_command, full_command_name
 from clustrio.tools.cli.replies import format_pretty, format_raw, quote_bytes, reply_text
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.shape import HOST
 
@@ -109,7 +108,7 @@ def _running_servers() -> Iterator[Mapping[str, str]]:
 
 @contextlib.contextmanager
 def _running_cluster() -> Iterator[Mapping[str, str]]:
-    with LocalCluster(2, 1, node_timeout_ms=60_000, _internal=NO_RELAY_OPTIONS) as cluster:
+    with without_relay(LocalCluster(2, 1, node_timeout_ms=60_000)) as cluster:
         ports = {f"$port{node.number}": str(node.port) for node in cluster}
         yield ports | {f"$id{node.number}": node.node_id for node in cluster}
 

@@ -11,6 +11,7 @@ from attrs import frozen
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.node import internals_of, myself_of
 
 #: Keys of the first and the last of several shards, outside the slots that move.
 FIRST_SHARD_COUNTER_KEY = "b"
@@ -33,9 +34,9 @@ class BackupResult:
 
 def fill_cluster(cluster: LocalCluster, keys: int) -> None:
     for node in cluster.nodes[: cluster.primaries]:
-        slots = node.myself().slots
+        slots = myself_of(node).slots
         names = [name for name in map(b"key:%d".__mod__, range(keys)) if key_slot(name) in slots]
-        with closing(node.connect()) as caller:
+        with closing(internals_of(node).connect()) as caller:
             for start in range(0, len(names), _PIPELINE_DEPTH):
                 batch = [("SET", name, name * 8) for name in names[start : start + _PIPELINE_DEPTH]]
                 caller.send(*batch)
@@ -75,7 +76,10 @@ def backup_and_restore(
             admin("reshard", first.address, *args)
 
     def count() -> None:
-        with closing(first.connect()) as one, closing(second.connect()) as two:
+        with (
+            closing(internals_of(first).connect()) as one,
+            closing(internals_of(second).connect()) as two,
+        ):
             while not should_stop.is_set():
                 for caller, key in ((one, FIRST_SHARD_COUNTER_KEY), (two, LAST_SHARD_COUNTER_KEY)):
                     caller.call("INCR", key)

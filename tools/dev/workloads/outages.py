@@ -7,7 +7,7 @@ from typing import Final
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, myself_of
 
 from .production import DEFAULT_NODE_TIMEOUT_MS
 
@@ -24,7 +24,7 @@ def fixed_node_timeout(timeout_ms: int = DEFAULT_NODE_TIMEOUT_MS) -> dict[str, s
 
 def key_served_by(node: Node) -> str:
     """Return a key in one of the node's slots."""
-    return hash_tag_for_slot(next(iter(node.myself().slots))).decode()
+    return hash_tag_for_slot(next(iter(myself_of(node).slots))).decode()
 
 
 def wait_for_write(node: Node, key: str, fault_at_s: float) -> float:

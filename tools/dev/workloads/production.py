@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, with_internal_options
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.local.node import Node
 
@@ -23,14 +23,16 @@ def production_cluster(
     extra_options: Callable[[Node], Mapping[str, str]] = lambda _: {},
 ) -> LocalCluster:
     """Return an unstarted cluster with two processes per shard, and no relays or test settings."""
-    return LocalCluster(
-        shard_count,
-        formed=is_formed,
-        mode="processes",
-        server=server,
-        node_timeout_ms=timeout_ms,
-        options=options,
-        extra_options=extra_options,
-        like_redis=False,
-        _internal=InternalOptions(uses_relay=False, uses_test_presets=False),
+    return with_internal_options(
+        LocalCluster(
+            shard_count,
+            formed=is_formed,
+            mode="processes",
+            server=server,
+            node_timeout_ms=timeout_ms,
+            options=options,
+            extra_options=extra_options,
+            like_redis=False,
+        ),
+        InternalOptions(uses_relay=False, uses_test_presets=False),
     )

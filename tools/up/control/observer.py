@@ -17,7 +17,7 @@ from ....node.cluster_client.nodes import myself_line, parse_nodes
 from ....node.platforms import clocks
 from ....slots.address import Address
 from ...discovery.membership import removed_ports
-from ...local.cluster import LocalCluster
+from ...local.cluster import LocalCluster, network_of, supervisor_of
 from ...local.shape import HOST
 from ...observe.derived_reports import reports_from_cluster_nodes
 from ...observe.event_log import Event, EventLog
@@ -131,7 +131,7 @@ class ClusterObserver:
             for node in self._cluster.nodes
             if not node.is_clustrio
         ]
-        if self._cluster.is_self_managed:
+        if supervisor_of(self._cluster).settings.is_self_managed:
             tasks.append(partial(self._poll_plan, provision_nodes))
         else:
             tasks.append(self._poll_membership)
@@ -155,7 +155,7 @@ class ClusterObserver:
     # --- reports ----------------------------------------------------------------------------
 
     async def _receive_reports(self) -> None:
-        reports = self._cluster.reports
+        reports = supervisor_of(self._cluster).reports
         if reports is None:
             return
         # Use a duplicate, because the cluster closes the original socket.
@@ -382,7 +382,7 @@ class ClusterObserver:
 
     def _sample_heartbeats(self) -> list[list[int]]:
         """Return a sample of recent cluster bus packets as [sender, receiver] pairs."""
-        packets = self._cluster.relay.recent_bus_packet_endpoints
+        packets = network_of(self._cluster).relay.recent_bus_packet_endpoints
         pairs = [[source + 1, target + 1] for source, target in list(packets)]
         packets.clear()
         return [pair for pair in pairs if min(pair) > 0][-_SAMPLED_HEARTBEATS_MAX:]

@@ -6,8 +6,8 @@ from functools import partial
 from typing import Final, cast
 
 from ....node.http.conversation import HttpError
-from ...local.cluster import LocalCluster
-from ...local.node import Node
+from ...local.cluster import LocalCluster, network_of, supervisor_of
+from ...local.node import Node, internals_of
 
 USE_RELAY_HINT: Final = "start the cluster with 'clustrio up --network-faults'"
 #: How long a slow node runs between two pauses.
@@ -24,7 +24,7 @@ class NodeThrottle:
     def __init__(self, cluster: LocalCluster, node: Node, ms: int) -> None:
         self._should_stop = threading.Event()
         self._node = node
-        node.is_throttled = True
+        internals_of(node).is_throttled = True
         self._thread = threading.Thread(
             target=self._run, args=(cluster, node, ms / 1000), name="clustrio-throttle", daemon=True
         )
@@ -32,24 +32,24 @@ class NodeThrottle:
 
     def _run(self, cluster: LocalCluster, node: Node, pause_s: float) -> None:
         while not self._should_stop.is_set() and node.is_running:
-            cluster.engine.pause(node.index)
+            supervisor_of(cluster).engine.pause(node.index)
             try:
                 self._should_stop.wait(pause_s)
             finally:
-                cluster.engine.resume(node.index)
+                supervisor_of(cluster).engine.resume(node.index)
             self._should_stop.wait(_THROTTLED_RUN_SLICE_S)
 
     def stop(self) -> None:
         self._should_stop.set()
         self._thread.join()
-        self._node.is_throttled = False
+        internals_of(self._node).is_throttled = False
 
 
 def check_can_isolate(cluster: LocalCluster, node: Node) -> None:
     """Raise an error unless `isolate()` and `block_replication()` can cut all of a node's links."""
-    cluster.check_links(node, cluster.nodes)
+    network_of(cluster).check_links(node, cluster.nodes)
     has_secret = _setting(node, "cluster-secret") or _setting(node, "cluster-secret-file")
-    if has_secret and node.role == "replica" and not cluster.relays_clients:
+    if has_secret and node.role == "replica" and not network_of(cluster).relays_clients:
         text = "with cluster-secret, an isolated replica would keep replicating"
         raise HttpError(409, text, USE_RELAY_HINT)
 

@@ -14,8 +14,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster, without_relay
 from clustrio.tools.local.node import Node
 
 from ....support.slot_moves import migrate_slot_range
@@ -135,8 +134,8 @@ def _assert_index_equals_scan(node: Node) -> None:
 def test_search_index_matches_scan_after_slot_migrations_and_failovers(seed: int) -> None:
     pytest.importorskip("numpy")
     timeout_ms = int(1000 * GENEROUS_TIMEOUT_S)
-    with LocalCluster(
-        2, 1, mode=PROCESSES_MODE, node_timeout_ms=timeout_ms, _internal=NO_RELAY_OPTIONS
+    with without_relay(
+        LocalCluster(2, 1, mode=PROCESSES_MODE, node_timeout_ms=timeout_ms)
     ) as cluster:
         shards = [cluster.primary_of_slot(slot) for slot in (0, 16383)]
         replicas = [cluster.replicas_of(each)[0] for each in shards]

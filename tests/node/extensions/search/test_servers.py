@@ -8,8 +8,7 @@ from contextlib import closing
 import pytest
 
 from clustrio.tools.common.wire import CallError, LocalConnection
-from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster, without_relay
 
 from ....support.waiting import GENEROUS_TIMEOUT_S, LONG_NODE_TIMEOUT_MS, wait_for
 
@@ -49,8 +48,8 @@ def test_ft_search_on_any_cluster_node_finds_documents_of_all_shards() -> None:
 
 
 def test_cluster_search_needs_no_acl_permission_for_internal_commands() -> None:
-    with LocalCluster(
-        2, 0, mode=PROCESSES_MODE, node_timeout_ms=LONG_NODE_TIMEOUT_MS, _internal=NO_RELAY_OPTIONS
+    with without_relay(
+        LocalCluster(2, 0, mode=PROCESSES_MODE, node_timeout_ms=LONG_NODE_TIMEOUT_MS)
     ) as cluster:
         node = cluster.nodes[0]
         client = cluster.client()
@@ -69,8 +68,8 @@ def test_cluster_search_needs_no_acl_permission_for_internal_commands() -> None:
 
 
 def test_ft_search_with_dead_shard_fails_unless_partial_results_enabled() -> None:
-    with LocalCluster(
-        2, 0, mode=PROCESSES_MODE, node_timeout_ms=LONG_NODE_TIMEOUT_MS, _internal=NO_RELAY_OPTIONS
+    with without_relay(
+        LocalCluster(2, 0, mode=PROCESSES_MODE, node_timeout_ms=LONG_NODE_TIMEOUT_MS)
     ) as cluster:
         living = cluster.primary_of("key")
         (dead,) = (node for node in cluster.nodes if node is not living)

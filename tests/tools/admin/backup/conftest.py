@@ -4,8 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 
 from ....support.admin_commands import run_admin
 from .harness import flush_keys_and_functions
@@ -14,14 +13,8 @@ from .harness import flush_keys_and_functions
 @pytest.fixture(scope="package")
 def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     options = {"cluster-databases": "4"}
-    with LocalCluster(
-        2,
-        0,
-        mode="processes",
-        seed=1,
-        node_timeout_ms=30_000,
-        options=options,
-        _internal=NO_RELAY_OPTIONS,
+    with without_relay(
+        LocalCluster(2, 0, mode="processes", seed=1, node_timeout_ms=30_000, options=options)
     ) as cluster:
         # The first backup starts the replication streams, which can change their offsets and cause
         # a retry. The tests count retries, so none of them may be the first.

@@ -4,7 +4,7 @@ from contextlib import closing
 from typing import Any
 
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of
 
 from ....support.admin_commands import flush_cluster
 
@@ -17,5 +17,5 @@ def flush_keys_and_functions(cluster: LocalCluster) -> None:
 
 
 def call_in_database(node: Node, database: int, *args: str | int) -> Any:
-    with closing(node.connect(database)) as caller:
+    with closing(internals_of(node).connect(database)) as caller:
         return caller.call(*args)

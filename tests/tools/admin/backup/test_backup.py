@@ -13,8 +13,7 @@ import pytest
 
 from clustrio.tools.admin import backup_storage, cli, consistent_snapshot
 from clustrio.tools.dev.workloads.backup import backup_and_restore, fill_cluster
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node
 
 from ....support.admin_commands import new_cluster, run_admin, slot_of
@@ -142,7 +141,7 @@ def test_backup_follows_failover_and_restore_rejects_missing_database(
 ) -> None:
     call_in_database(cluster.nodes[1], 3, "SET", "a", 3)
     run_admin("backup", cluster.nodes[0].address, tmp_path / "old").assert_exit_code()
-    with LocalCluster(1, 1, mode="processes", seed=1, _internal=NO_RELAY_OPTIONS) as other:
+    with without_relay(LocalCluster(1, 1, mode="processes", seed=1)) as other:
         primary, replica = other.nodes
         refused = run_admin("restore", primary.address, tmp_path / "old", "--yes").assert_exit_code(
             1
@@ -250,7 +249,7 @@ def test_backup_refuses_to_overwrite_backup_of_another_cluster(
 
 
 def test_backup_records_cluster_id_and_replica_ids(tmp_path: Path) -> None:
-    with LocalCluster(1, 1, mode="processes", join=True, _internal=NO_RELAY_OPTIONS) as cluster:
+    with without_relay(LocalCluster(1, 1, mode="processes", join=True)) as cluster:
         primary, replica = sorted(cluster.nodes, key=lambda node: node.role)
         (row,) = (
             run_admin("backup", primary.address, tmp_path, "--json")
@@ -284,9 +283,7 @@ def test_backup_is_point_in_time_consistent_under_load_and_slot_migration(
 
 def test_backup_saves_keys_of_durable_shard(tmp_path: Path) -> None:
     options = {"cluster-durable": "yes", "appendonly": "yes"}
-    with LocalCluster(
-        1, 0, mode="processes", seed=1, options=options, _internal=NO_RELAY_OPTIONS
-    ) as cluster:
+    with without_relay(LocalCluster(1, 0, mode="processes", seed=1, options=options)) as cluster:
         (node,) = cluster.nodes
         node.call("SET", "a", 1)
         saved = run_admin("backup", node.address, tmp_path, "--json").assert_exit_code().document

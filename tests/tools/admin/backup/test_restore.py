@@ -8,8 +8,7 @@ import pytest
 
 from clustrio.node.formats.rdb import opcodes
 from clustrio.node.formats.rdb.lengths import encode_length, encode_string
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 
 from ....support.admin_commands import run_admin
 from ....support.rdb.harness import build_snapshot, metadata_field
@@ -94,9 +93,7 @@ def test_restore_replays_extension_metadata_commands(tmp_path: Path) -> None:
     extension.write_text(EXTENSION)
     path.write_bytes(build_snapshot(metadata_field(b"RULES.SET", b"strict"), b"\x00\x01c\x01x"))
     options = {"extension": str(extension)}
-    with LocalCluster(
-        1, 0, mode="processes", seed=1, options=options, _internal=NO_RELAY_OPTIONS
-    ) as cluster:
+    with without_relay(LocalCluster(1, 0, mode="processes", seed=1, options=options)) as cluster:
         (node,) = cluster.nodes
         restored = run_admin("restore", node.address, path, "--yes", "--json").assert_exit_code()
         assert restored.document["commands"] == ["RULES.SET strict"]

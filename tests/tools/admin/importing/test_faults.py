@@ -14,8 +14,7 @@ from rq import Queue
 from rq.job import Job
 
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.internal_options import NO_RELAY_OPTIONS
+from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node
 
 from ....support.engines import REDIS_8_8, VALKEY_9_1
@@ -70,17 +69,18 @@ def _running_deployment(description: str, acl_file: Path) -> Iterator[Deployment
         )
     else:
         program = str(engine.directory / "redis-server") if engine else "redis-server"
-        deployment = LocalCluster(
-            2,
-            1,
-            mode="processes",
-            server=None if name == "clustrio" else program,
-            # Only the test causes failovers.
-            node_timeout_ms=5000,
-            seed=1,
-            # Define the user in a file, so that it survives a restart.
-            options={"aclfile": str(acl_file)},
-            _internal=NO_RELAY_OPTIONS,
+        deployment = without_relay(
+            LocalCluster(
+                2,
+                1,
+                mode="processes",
+                server=None if name == "clustrio" else program,
+                # Only the test causes failovers.
+                node_timeout_ms=5000,
+                seed=1,
+                # Define the user in a file, so that it survives a restart.
+                options={"aclfile": str(acl_file)},
+            )
         )
     with deployment:
         yield deployment

@@ -11,9 +11,10 @@ from clustrio.slots.address import Address
 from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.browse.view import DataView
 from clustrio.tools.discovery.remote import RemoteCluster
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, with_internal_options
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.internal_options import InternalOptions
+from clustrio.tools.local.node import myself_of
 from clustrio.tools.observe.sentences import describe_event
 from clustrio.tools.up.control.port import ControlPort
 
@@ -27,10 +28,9 @@ KEYS = {f"key:{number}": b"%d" % number for number in range(50)}
 
 @contextmanager
 def filled_cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(
-        mode="processes",
-        join=True,
-        _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
+    with with_internal_options(
+        LocalCluster(mode="processes", join=True),
+        InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     ) as cluster:
         client = cluster.client()
         for key, value in KEYS.items():
@@ -68,7 +68,7 @@ def test_wiped_node_rejoins_self_managed_cluster_with_new_id(
     for phrase in ("was wiped", "with no data", "forgets the former", "starts a full sync from"):
         assert any(phrase in text and f"node {node.number}" in text for text in messages), messages
     local.wait_for_shape(120)
-    assert node.myself().node_id == node.node_id != old_id
+    assert myself_of(node).node_id == node.node_id != old_id
     assert node.call_int("DBSIZE") > 0
 
 
@@ -129,5 +129,5 @@ def test_local_cluster_starts_and_stops_nodes_when_shape_changes() -> None:
         local.node(2).call("CLUSTER", "SHAPE", 6, 0)
         wait_for(lambda: len(remote.addresses) == 6)
         local.wait_for_shape(120)
-        assert all(node.myself().slots for node in local)
+        assert all(myself_of(node).slots for node in local)
         assert has_all_keys(local)

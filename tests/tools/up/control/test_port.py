@@ -16,7 +16,13 @@ from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.__main__ import main as clustrio
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.discovery.remote import RemoteCluster
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.attached import control_of
+from clustrio.tools.local.cluster import (
+    LocalCluster,
+    network_of,
+    supervisor_of,
+    with_internal_options,
+)
 from clustrio.tools.local.errors import LocalServerError, NodeDownError
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.up.control import cli
@@ -38,12 +44,9 @@ def state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @contextmanager
 def controlled_cluster(name: str, *, relays_clients: bool = False) -> Iterator[LocalCluster]:
-    cluster = LocalCluster(
-        mode="processes",
-        node_timeout_ms=NODE_TIMEOUT_MS,
-        _internal=InternalOptions(
-            clients_bypass_relay=not relays_clients, reports_gossip_events=True
-        ),
+    cluster = with_internal_options(
+        LocalCluster(mode="processes", node_timeout_ms=NODE_TIMEOUT_MS),
+        InternalOptions(clients_bypass_relay=not relays_clients, reports_gossip_events=True),
     )
     with cluster, open_control_port(cluster, name):
         yield cluster
@@ -145,17 +148,17 @@ def test_throttle_command_freezes_node_repeatedly_as_its_help_states(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     frozen_indexes: list[int] = []
-    pause = local.engine.pause
+    pause = supervisor_of(local).engine.pause
 
     def record_pause(index: int) -> None:
         pause(index)
         frozen_indexes.append(index)
 
-    monkeypatch.setattr(local.engine, "pause", record_pause)
+    monkeypatch.setattr(supervisor_of(local).engine, "pause", record_pause)
     assert cli.main(["throttle", "5", "--ms", "1", "--name", "tested"]) == 0
     try:
         wait_for(lambda: len(frozen_indexes) >= 3)
-        assert not local.relay.rules.delay_by_link
+        assert not network_of(local).relay.rules.delay_by_link
     finally:
         cluster.node_action("heal", 5)
     assert set(frozen_indexes) == {4}
@@ -267,10 +270,9 @@ def test_control_port_answers_malformed_http_with_4xx_and_keeps_serving(
 @pytest.mark.nightly
 @pytest.mark.redis_server
 def test_control_port_reports_failover_events_for_redis_servers(state: Path) -> None:
-    servers = LocalCluster(
-        server="redis-server",
-        node_timeout_ms=NODE_TIMEOUT_MS,
-        _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
+    servers = with_internal_options(
+        LocalCluster(server="redis-server", node_timeout_ms=NODE_TIMEOUT_MS),
+        InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     )
     with servers as running, open_control_port(running, "real"):
         cluster = RemoteCluster.find("real")
@@ -309,7 +311,8 @@ def test_attached_cluster_and_shell_inject_and_undo_faults(
         return capsys.readouterr().out
 
     def link_faults() -> int:
-        return len(owner.relay.rules.cut_links) + len(owner.relay.rules.delay_by_link)
+        rules = network_of(owner).relay.rules
+        return len(rules.cut_links) + len(rules.delay_by_link)
 
     with (
         controlled_cluster("relayed", relays_clients=True) as owner,
@@ -336,9 +339,9 @@ def test_attached_cluster_and_shell_inject_and_undo_faults(
         assert (link_faults(), [node.is_up for node in owner]) == (0, [True] * 6)
         assert cluster.client().set("key", "value")
         with pytest.raises(LocalServerError, match="invalid arguments"):
-            cluster.control.post("/call/slow", {"nonsense": 1})
+            control_of(cluster).post("/call/slow", {"nonsense": 1})
         with pytest.raises(LocalServerError, match="unknown path"):
-            cluster.control.post("/call/reset", {})
+            control_of(cluster).post("/call/reset", {})
 
 
 def test_shell_waits_for_replicas_before_it_kills_the_primary_of_a_key(
@@ -371,7 +374,7 @@ def test_reset_restores_data_faults_and_roles_and_only_restarts_if_needed(
     unshared: LocalCluster,
 ) -> None:
     with LocalCluster.attach("unshared") as cluster:
-        initial = cluster.control.describe()
+        initial = control_of(cluster).describe()
         pids = [node.pid for node in unshared]
         cluster.client().set("key", "value")
         assert cli.main(["heal", "--reset", "--name", "unshared"]) == 0
@@ -384,13 +387,13 @@ def test_reset_restores_data_faults_and_roles_and_only_restarts_if_needed(
         cluster.kill(2)
         cluster.reset()
         assert [node.role for node in cluster] == ["primary"] * 3 + ["replica"] * 3
-        hello = next(cluster.events(cluster.control.last_sequence_number - 1))
+        hello = next(cluster.events(control_of(cluster).last_sequence_number - 1))
         assert (hello["nodes"], hello["slots"]) == (initial["nodes"], initial["slots"])
         # Events are still reported, and the earlier faults don't return.
         cluster.failover(6)
-        assert cluster.control.wait_for("role")["n"] == 3
+        assert control_of(cluster).wait_for("role")["n"] == 3
         cluster.heal(1)
-        assert not unshared.relay.rules.cut_links
+        assert not network_of(unshared).relay.rules.cut_links
 
 
 def test_reset_refuses_to_delete_the_data_in_a_directory(
@@ -413,7 +416,9 @@ def test_isolation_stops_replication_that_bypasses_the_relay(
     state: Path, server: str | None, login: str, isolated: int
 ) -> None:
     options = {"requirepass": "secret"} if login == "password" else {}
-    owner = LocalCluster(1, 1, server=server, options=options, _internal=DIRECT_CLIENTS)
+    owner = with_internal_options(
+        LocalCluster(1, 1, server=server, options=options), DIRECT_CLIENTS
+    )
     with owner, open_control_port(owner, "direct"), LocalCluster.attach("direct") as cluster:
         primary, replica = owner.nodes
         for node in owner if login == "user" else ():
@@ -436,7 +441,9 @@ def test_isolation_stops_replication_that_bypasses_the_relay(
 
 
 def test_replica_with_a_cluster_secret_cannot_be_isolated_without_the_relay(state: Path) -> None:
-    owner = LocalCluster(1, 1, options={"cluster-secret": "s" * 32}, _internal=DIRECT_CLIENTS)
+    owner = with_internal_options(
+        LocalCluster(1, 1, options={"cluster-secret": "s" * 32}), DIRECT_CLIENTS
+    )
     with owner, open_control_port(owner, "secret"):
         control = RemoteCluster.find("secret")
         with pytest.raises(LocalServerError, match=r"keep replicating.*--network-faults"):
@@ -466,7 +473,7 @@ def test_heal_restarts_a_node_that_was_killed_but_reports_a_crash(
         assert crashed.log().splitlines()[-1] in errors
         assert errors.endswith("restart 6 --name unshared\n")
     with LocalCluster.attach("unshared") as attached:
-        assert attached.control.get("/cluster")["nodes"][5]["crashed"]
+        assert control_of(attached).get("/cluster")["nodes"][5]["crashed"]
         with pytest.raises(NodeDownError, match="node 6 has crashed"):
             attached.heal()
     assert shell("restart 6 --wait") == shell("heal") == (0, "")

@@ -10,8 +10,9 @@ from clustrio.node.platforms import terminal
 from clustrio.tools.common.web import has_local_display
 from clustrio.tools.dev.browser import Browser, ColorScheme
 from clustrio.tools.discovery.remote import RemoteCluster
-from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.cluster import LocalCluster, with_internal_options
 from clustrio.tools.local.internal_options import InternalOptions
+from clustrio.tools.local.node import reports_ok
 from clustrio.tools.up.control.port import ControlPort
 
 from ....support.browser import requires_browser
@@ -43,11 +44,9 @@ FIRST_ARC_COLOR_JS = (
 
 
 def new_cluster() -> LocalCluster:
-    return LocalCluster(
-        mode="processes",
-        node_timeout_ms=2000,
-        like_redis=False,
-        _internal=InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
+    return with_internal_options(
+        LocalCluster(mode="processes", node_timeout_ms=2000, like_redis=False),
+        InternalOptions(clients_bypass_relay=True, reports_gossip_events=True),
     )
 
 
@@ -163,7 +162,7 @@ def test_live_page_matches_cluster_when_primary_and_then_its_replica_are_killed(
         browser.page.dispatch_event(".node[data-n='4']", "dblclick")
         wait_for_headline(browser, "All requests fail, and node 4 has no replica")
         assert (browser.text("#behind"), browser.text("#pace")) == ("", "")
-        assert not cluster.node(2).is_ok()
+        assert not reports_ok(cluster.node(2))
         for node in cluster.nodes:
             assert ("killed" in browser.text(f"[data-pick='{node.number}']")) != node.is_running
 

@@ -22,7 +22,7 @@ from clustrio.tools.chaos.checkers.loss_windows import isolated_write_limit_ms
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.discovery.directories import LOG_FILE
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of, myself_of
 from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.views import (
     failover_pending_reason,
@@ -203,7 +203,7 @@ class SoakedCluster:
     def _restart_exited_nodes(self) -> None:
         for node in self._cluster.nodes:
             if not node.is_running:
-                if node.is_started:
+                if internals_of(node).is_started:
                     self.tally.report("unexpected_exits", f"{node}:\n{node.log()[-3000:]}")
                 self._cluster.restart(node)
 
@@ -252,12 +252,12 @@ class SoakedCluster:
             self._recover()
             if self._primaries != expected_primaries:
                 self.tally.report("unplanned_failovers", f"the primaries are {self._primaries}")
-            slots_before = [node.myself().slots for node in self._primaries]
+            slots_before = [myself_of(node).slots for node in self._primaries]
             self._faults[name]()
             self._recover()
             self.tally.counts[name] += 1
             for node, before in zip(self._primaries, slots_before, strict=True):
-                self.tally.counts["moved_slots"] += len(node.myself().slots - before)
+                self.tally.counts["moved_slots"] += len(myself_of(node).slots - before)
         except Exception:
             self.tally.report("failed_steps", f"{name}: {traceback.format_exc()}")
             with self._counting_failure():
@@ -289,7 +289,7 @@ class SoakedCluster:
         self._kill(self._rng.choice([node for node in nodes if node in self._primaries] or nodes))
 
     def _kill(self, node: Node, on_ready: Callable[[], object] = bool) -> None:
-        slots = node.myself().slots
+        slots = myself_of(node).slots
         self._add_info_counters(node)
         self._open_loss_window(node, Failure("crash", inf))
         on_ready()
@@ -298,7 +298,7 @@ class SoakedCluster:
             self._wait_for_replacement(node, slots)
 
     def _pause(self, node: Node, on_ready: Callable[[], object] = bool) -> None:
-        slots = node.myself().slots
+        slots = myself_of(node).slots
         timeout_s = self._node_timeout_ms / 1000
         self._open_loss_window(node, Failure("pause", inf))
         on_ready()
@@ -309,7 +309,7 @@ class SoakedCluster:
             self._load.record_fault_end()
 
     def _isolate(self, node: Node) -> None:
-        slots = node.myself().slots
+        slots = myself_of(node).slots
         limit_s = isolated_write_limit_ms(self._node_timeout_ms) / 1000
         self._open_loss_window(node, Failure("partition", inf, lease_ms=FAST_FAILOVER_LEASE_MS))
         with self._cluster.isolate(node):
@@ -337,15 +337,15 @@ class SoakedCluster:
 
     def _plan_migration(self, slot_count: int) -> tuple[Node, Node, SlotSet]:
         """Choose slots to move from the largest shard to the smallest, which keeps them even."""
-        target, *_, source = sorted(self._primaries, key=lambda node: len(node.myself().slots))
-        owned = list(source.myself().slots)
+        target, *_, source = sorted(self._primaries, key=lambda node: len(myself_of(node).slots))
+        owned = list(myself_of(source).slots)
         start = self._rng.randrange(len(owned) - slot_count)
         return source, target, SlotSet.of(owned[start : start + slot_count])
 
     def _migrate_atomically(self) -> None:
         source, target, slots = self._plan_migration(_ATOMIC_MIGRATION_SLOTS)
         start_migration(source, target, slots)
-        wait_while_pending(f"{target} owns the slots", lambda: slots - target.myself().slots)
+        wait_while_pending(f"{target} owns the slots", lambda: slots - myself_of(target).slots)
 
     def _migrate_key_by_key(self) -> None:
         source, target, slots = self._plan_migration(_KEY_BY_KEY_MIGRATION_SLOTS)

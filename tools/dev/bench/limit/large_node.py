@@ -11,6 +11,7 @@ from typing import Final
 from clustrio.tools.local.bootstrap import wait_for_agreement
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.node import internals_of
 
 from ...workloads.memory.loads import LoadWriter, string_load
 from ...workloads.memory.trial import anonymous_memory_bytes, sampling_memory
@@ -120,7 +121,9 @@ def _measure(name: str, server: ClusterServer, divisor: int, most_keys: int) -> 
             each.call("CLUSTER", "ADDSLOTSRANGE", *slots)
         node, *others = cluster.nodes
         for each in others:
-            node.call("CLUSTER", "MEET", each.host, each.port, each.launch_plan.ports.bus_port)
+            node.call(
+                "CLUSTER", "MEET", each.host, each.port, internals_of(each).plan.ports.bus_port
+            )
         wait_for_agreement(cluster.nodes)
         cluster.wait_for_ok(_TIMEOUT_S)
         with open_writer() as writer:

@@ -18,7 +18,7 @@ from clustrio.tools.discovery.directories import LOG_FILE
 from clustrio.tools.local.engine import LaunchSpec
 from clustrio.tools.local.errors import NodeStartError, NotSupportedError
 from clustrio.tools.local.faults import Fault
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, NodeInternals, cluster_nodes_of, internals_of, myself_of
 from clustrio.tools.local.ports import Ports
 from clustrio.tools.local.processes import ProcessEngine
 from clustrio.tools.local.shape import plan_added_node, slot_ranges
@@ -88,11 +88,14 @@ class _RoutedNode(Node):
 
     @property
     def node_id(self) -> str:
-        return self.myself().node_id
+        return myself_of(self).node_id
 
+
+class _RoutedNodeInternals(NodeInternals):
     def connect(self, database: int = 0, timeout_s: float = 60.0) -> LocalConnection:
         assert database == 0
-        return _AdminConnection(self.host, client_tls_context(self.directory.parent), timeout_s)
+        context = client_tls_context(self.plan.directory.parent)
+        return _AdminConnection(machine_host(self.plan.number), context, timeout_s)
 
 
 def replication_offset(node: Node) -> int:
@@ -149,7 +152,7 @@ class RoutedCluster:
 
         def check() -> object:
             for node in self.nodes:
-                if node.is_started and not node.is_running:
+                if internals_of(node).is_started and not node.is_running:
                     raise NodeStartError(f"{node} has exited:\n{node.log()[-3000:]}")
             return pending_reason()
 
@@ -175,7 +178,8 @@ class RoutedCluster:
             prefix = self._stack.enter_context(routed_machine(index + 1))
             command = (*prefix, *self._command, str(config), "--bind", machine_host(index + 1))
             plan = plan_added_node(index, ports, self.directory, command, seed=0)
-            self.all_nodes.append(self.restart(_RoutedNode(plan, self._engine, self)))
+            node = _RoutedNode(_RoutedNodeInternals(plan, self._engine, self))
+            self.all_nodes.append(self.restart(node))
         added = self.all_nodes[-count:]
         self.nodes += added
         self.wait("the new nodes reply", lambda: not all(node.call("PING") for node in added))
@@ -198,7 +202,7 @@ class RoutedCluster:
 
         def unmet_pairs() -> list[tuple[Node, Node]]:
             nonlocal meet_at_s
-            known = {node: node.cluster_nodes() for node in ids}
+            known = {node: cluster_nodes_of(node) for node in ids}
             pairs = [(node, peer) for node in ids for peer in ids if ids[peer] not in known[node]]
             # A handshake may time out on a busy machine.
             if time.monotonic() > meet_at_s:
@@ -216,7 +220,7 @@ class RoutedCluster:
 
         def forget() -> None:
             for node in self.nodes:
-                for node_id in node.cluster_nodes().keys() - ids:
+                for node_id in cluster_nodes_of(node).keys() - ids:
                     node.call("CLUSTER", "FORGET", node_id)
 
         # A FORGET fails if gossip has just removed the node, in which case this tries again.
@@ -226,22 +230,24 @@ class RoutedCluster:
 
     def restart(self, node: Node) -> Node:
         """Start a node with its existing files, without waiting for it."""
-        node.close_connection()
-        launch = LaunchSpec(node.launch_plan, (), "", is_first_start=False, has_full_disk=False)
+        internals_of(node).close_connection()
+        launch = LaunchSpec(
+            internals_of(node).plan, (), "", is_first_start=False, has_full_disk=False
+        )
         self._engine.start([launch])
-        node.is_started = True
+        internals_of(node).is_started = True
         return node
 
     def kill(self, node: Node) -> Fault[Node]:
         """Send SIGKILL."""
-        node.is_started = False
+        internals_of(node).is_started = False
         self._engine.kill(node.index)
         return Fault(node, node.restart)
 
     def stop(self, node: Node) -> Fault[Node]:
         """Send SIGTERM, and wait for the node to exit."""
-        node.is_started = False
-        node.close_connection()
+        internals_of(node).is_started = False
+        internals_of(node).close_connection()
         children.stop(node.pid)
         self.wait(f"{node} exits", lambda: node.is_running)
         return Fault(node, node.restart)

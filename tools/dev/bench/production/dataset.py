@@ -13,7 +13,7 @@ from typing import Final
 from clustrio.node.cluster_client.channel import Command
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import Argument, Reply
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, internals_of, myself_of
 
 VALUE_BYTES: Final = 1024
 #: One key in this many is a hash.
@@ -69,10 +69,12 @@ def run_for_keys(
     primaries: Sequence[Node], numbers: Iterable[int], command: Callable[[int], Command]
 ) -> Iterator[tuple[int, Reply]]:
     """Run a command for each key of a stable cluster in pipelines, and yield the replies."""
-    owners = {slot: node for node in primaries for slot in node.myself().slots}
+    owners = {slot: node for node in primaries for slot in myself_of(node).slots}
     remaining = iter(numbers)
     with ExitStack() as stack:
-        connections = {node: stack.enter_context(closing(node.connect())) for node in primaries}
+        connections = {
+            node: stack.enter_context(closing(internals_of(node).connect())) for node in primaries
+        }
         while batch := list(islice(remaining, _BATCH_SIZE)):
             shares: dict[Node, list[int]] = {node: [] for node in primaries}
             for number in batch:

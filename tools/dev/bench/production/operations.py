@@ -9,7 +9,7 @@ from attrs import frozen
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.node import Node
+from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of, reports_ok
 from clustrio.tools.local.views import failover_pending_reason, wait_while_pending
 
 from ..report import print_progress
@@ -88,11 +88,11 @@ class Operator:
                 return f"the replication link of {node} is {state}"
         expected = {node.node_id: None if node is primary else primary.node_id for node in shard}
         for node in self._cluster.nodes:
-            lines = node.cluster_nodes()
+            lines = cluster_nodes_of(node)
             for node_id, primary_id in expected.items():
                 if lines[node_id].failure_flag or lines[node_id].primary_id != primary_id:
                     return f"{node} has an outdated view of {lines[node_id].address}"
-            if not node.is_ok():
+            if not reports_ok(node):
                 return f"{node} doesn't report cluster_state:ok"
         return ""
 
@@ -137,7 +137,7 @@ class Operator:
         self._cluster.join()
         # A replica that hasn't received all slot owners yet would answer reads with CLUSTERDOWN.
         nodes = self._cluster.nodes
-        self._wait("all nodes report ok", lambda: [node for node in nodes if not node.is_ok()])
+        self._wait("all nodes report ok", lambda: [node for node in nodes if not reports_ok(node)])
 
     def _move(self, source: Node, target: Node, slots: SlotSet) -> None:
         started_s = time.monotonic()
@@ -150,7 +150,7 @@ class Operator:
         self._wait(
             "all nodes list the new owner",
             lambda: any(
-                slots - node.cluster_nodes()[target_id].slots for node in self._cluster.nodes
+                slots - cluster_nodes_of(node)[target_id].slots for node in self._cluster.nodes
             ),
         )
         self.log(f"  moved {len(slots)} slots to {target} in {time.monotonic() - started_s:.1f} s")
@@ -165,7 +165,7 @@ class Operator:
         self._shards.append(shard)
         self._wait_for_shard(shard)
         for source in sources:
-            owned = list(source.myself().slots)
+            owned = list(myself_of(source).slots)
             self._moved_slots.append(SlotSet.of(owned[: len(owned) // len(self._shards)]))
             self._move(source, shard[0], self._moved_slots[-1])
 
@@ -218,7 +218,7 @@ class Operator:
     def _fail_primary(self, shard: list[Node], fault: Callable[[Node], object]) -> Node:
         node = self._primary_of(shard)
         start_s = self.clock()
-        slots = node.myself().slots
+        slots = myself_of(node).slots
         nodes = self._cluster.nodes
         self._wait_for_shard(shard)
         time.sleep(_FAILURE_WINDOW_S)
@@ -245,7 +245,9 @@ def start_migration(source: Node, target: Node, slots: SlotSet) -> None:
 def fail_over(replica: Node, timeout_s: float = _FAILOVER_TIMEOUT_S) -> None:
     """Promote a replica with CLUSTER FAILOVER."""
     replica.call("CLUSTER", "FAILOVER")
-    wait_while_pending(f"{replica} is promoted", lambda: not replica.myself().slots, (), timeout_s)
+    wait_while_pending(
+        f"{replica} is promoted", lambda: not myself_of(replica).slots, (), timeout_s
+    )
 
 
 @frozen
