@@ -17,7 +17,8 @@ from clustrio.node.sources.durations import Duration, duration_to_ms
 from clustrio.tools.cache.connections import tracking
 from clustrio.tools.cache.connections.tracking import KeyWatches, LocalCopies
 from clustrio.tools.cache.connections.urls import parse_url
-from clustrio.tools.cache.functions import function
+from clustrio.tools.cache.functions import lookups
+from clustrio.tools.cache.functions.function import calls_of
 from clustrio.tools.cache.functions.keys import KeyTemplate
 from clustrio.tools.cache.storage.entries import (
     WRITE_TOKEN_BYTES,
@@ -202,9 +203,9 @@ def test_native_and_script_load_leases_have_same_duration() -> None:
 
 
 def find(copies: LocalCopies, argument: object) -> object:
-    cached = Cache("memory:").of(identity)
-    cached._local_copies = copies
-    return cached.local_copy((argument,), {})
+    finder = calls_of(Cache("memory:").of(identity)).lookups
+    finder.local_copies = copies
+    return finder.local_copy((argument,), {})
 
 
 def test_local_copy_is_dropped_on_watched_key_change_or_expiry(
@@ -212,7 +213,7 @@ def test_local_copy_is_dropped_on_watched_key_change_or_expiry(
 ) -> None:
     now = 0.0
     watches = KeyWatches()
-    for module in (tracking, function):
+    for module in (tracking, lookups):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: now))
     monkeypatch.setattr(skipped_time, "skipped_s", 0.0)
     copies = LocalCopies(10.0, 2)

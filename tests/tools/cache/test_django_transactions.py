@@ -156,7 +156,7 @@ def test_slow_django_commit_reloads_in_background_only_with_early_refresh(
         async def refresh(*args: object) -> None:
             refreshes.append(args)
 
-        monkeypatch.setattr(value._async_cached_function, "_refresh", refresh)
+        monkeypatch.setattr(value._calls.fills, "refresh", refresh)
         with transaction.atomic():
             value()
             # Another request gives the event loop time to give up on the commit.

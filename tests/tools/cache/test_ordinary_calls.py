@@ -30,6 +30,7 @@ from pydantic import BaseModel
 
 from clustrio import Cache
 from clustrio.tools.cache.connections.urls import parse_url
+from clustrio.tools.cache.functions.function import calls_of
 
 from ...support.servers import start_clustrio
 from ...support.waiting import wait_for
@@ -322,11 +323,12 @@ def test_local_copy_is_only_found_by_calls_with_the_same_key(
         """Never called."""
 
     cached: Any = Cache("memory:").of(local_ttl="1h")(load)
+    lookups: Any = calls_of(cached).lookups
     for args in calls:
-        call = cached._build_key_and_args(args, {})
-        cached._local_copies.store(cached._local_copy_key(call), call.key.decode(), 3600, [])
+        call = calls_of(cached).definition.build_call(args, {})
+        lookups.local_copies.store(lookups.local_copy_key(call), call.key.decode(), 3600, [])
     for args in calls:
-        assert cached.local_copy(args, {}).value == cached.key(*args)
+        assert lookups.local_copy(args, {}).value == cached.key(*args)
 
 
 async def test_batch_keeps_equal_arguments_with_different_keys_apart() -> None:
@@ -385,7 +387,7 @@ async def warm():
 
 asyncio.new_event_loop().run_until_complete(warm())
 if not os.fork():
-    print(value.local_copy((), {}), flush=True)
+    print(value._lookups.local_copy((), {}), flush=True)
     os._exit(0)
 os.wait()
 os._exit(0)

@@ -164,9 +164,11 @@ class UncheckedLeases(ScriptLeaseCommands):
 
 async def old_values(url: str, name: str, leases: ScriptLeaseCommands, reads: int) -> int:
     async with (
-        Cache(url, timeout="1m", _leases=leases) as first,
-        Cache(url, timeout="1m", _leases=leases) as second,
+        Cache(url, timeout="1m") as first,
+        Cache(url, timeout="1m") as second,
     ):
+        for cache in (first, second):
+            cache._cache_state.store.lease_commands = leases
         return await count_stale_reads([first, second], name, reads)
 
 

@@ -108,7 +108,7 @@ class LocalCopies:
     def __init__(self, max_age_s: float, size_max: int) -> None:
         self._max_age_s = max_age_s
         self._size_max = size_max
-        #: Includes invalid copies; see `Cached.local_copy`.
+        #: Includes invalid copies; see `Lookups.local_copy`.
         self.by_call: dict[Hashable, LocalCopy] = {}
 
     def store(self, call: Hashable, value: object, fresh_s: float, watches: list[KeyWatch]) -> None:
