@@ -18,6 +18,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from enum import Enum, auto
 from types import FrameType
 from typing import Final, NamedTuple
 
@@ -87,102 +88,49 @@ def _is_overdue(at_request: _Usage, now: _Usage) -> bool:
     return new_object_count > limit
 
 
-class _BackgroundGarbageCollector:
-    """The timer thread, which all servers and caches of the process share."""
+class _MainThread(Enum):
+    """What the timer has observed of the main thread since that thread last responded."""
+
+    #: No collection has been due.
+    NOT_ASKED = auto()
+    #: Its response became overdue, so the timer performs every collection that is due.
+    UNRESPONSIVE = auto()
+
+
+class _MainThreadWait:
+    """Decides how long a collection that is due may wait for the main thread."""
 
     def __init__(self) -> None:
-        #: Reentrant, because the main thread may be interrupted while it holds the lock.
-        self._lock = threading.RLock()
-        self._user_count = 0
-        self._thread_and_stop_event: tuple[threading.Thread, threading.Event] | None = None
-        self._main_thread_call = hosting.MainThreadCall(self._run_in_main_thread)
-        #: The usage from which the timer measures growth. None unless it is waiting for the main
-        #: thread.
-        self._usage_at_request: _Usage | None = None
+        #: Between the two named states, this is the usage at which the main thread was asked.
+        self._state: _MainThread | _Usage = _MainThread.NOT_ASKED
+
+    def should_timer_collect(self) -> bool:
+        """Record that a collection is due, and return whether it can't wait any longer."""
+        usage = _Usage(gc.get_count()[0], resident_bytes())
+        state = self._state
+        if state is _MainThread.NOT_ASKED:
+            # The main thread may have created all objects so far, so only later ones count.
+            self._state = usage
+            return False
+        if isinstance(state, _Usage) and _is_overdue(state, usage):
+            self._state = _MainThread.UNRESPONSIVE
+            return True
+        return state is _MainThread.UNRESPONSIVE
+
+    def end(self) -> None:
+        """Stop waiting, because the main thread has responded or no collection is wanted."""
+        self._state = _MainThread.NOT_ASKED
+
+
+class _Generations:
+    """Collects young objects often and old ones rarely, as automatic collection would."""
+
+    def __init__(self) -> None:
         self._young_collection_count = 0
         #: The size of the heap after the last full collection, or its minimum since then.
         self._baseline_heap_blocks = sys.maxsize
 
-    def add_user(self) -> None:
-        with self._lock:
-            self._user_count += 1
-            if self._thread_and_stop_event is None:
-                stop = threading.Event()
-                thread = threads.start(lambda: self._run(stop), THREAD_NAME, calls_application=True)
-                self._thread_and_stop_event = (thread, stop)
-            _suspend_automatic_gc()
-
-    def remove_user(self) -> None:
-        with self._lock:
-            self._user_count -= 1
-        # If this thread resumed automatic collection, its next allocation could start one.
-        if not self._user_count:
-            self._main_thread_call.request()
-
-    def after_fork(self) -> None:
-        """Resume automatic collection in a child process, which has none of our threads."""
-        self._lock = threading.RLock()
-        self._user_count = 0
-        if self._thread_and_stop_event is not None:
-            self._thread_and_stop_event = None
-            self._resume_automatic_gc()
-
-    def _stop_if_unused(self) -> None:
-        with self._lock:
-            if self._user_count or self._thread_and_stop_event is None:
-                return
-            thread, stop = self._thread_and_stop_event
-            self._thread_and_stop_event = None
-            stop.set()
-        try:
-            thread.join(_STOP_TIMEOUT_S)
-        finally:
-            self._resume_automatic_gc()
-
-    def _resume_automatic_gc(self) -> None:
-        with self._lock:
-            if self._thread_and_stop_event is None:
-                self._usage_at_request = None
-                gc.set_threshold(_application_threshold())
-
-    def _run(self, stop: threading.Event) -> None:
-        while not stop.wait(_COLLECTION_INTERVAL_S):
-            with self._lock:
-                if stop.is_set():
-                    return
-                # The application may have set a new threshold.
-                _suspend_automatic_gc()
-            if _is_collection_due():
-                self._collect_if_overdue()
-                self._main_thread_call.request()
-            elif not gc.isenabled():
-                self._usage_at_request = None
-
-    def _collect_if_overdue(self) -> None:
-        usage = _Usage(gc.get_count()[0], resident_bytes())
-        at_request = self._usage_at_request
-        if at_request is None:
-            # The main thread may have created all objects so far, so only later ones count.
-            self._usage_at_request = usage
-        elif _is_overdue(at_request, usage):
-            # Don't wait again until the main thread has responded.
-            self._usage_at_request = _Usage(-_OVERDUE_OBJECT_COUNT, 0)
-            self._collect()
-
-    def _run_in_main_thread(self, frame: FrameType | None) -> None:
-        """Run between two instructions, where Python could also collect by itself."""
-        if not self._user_count:
-            self._stop_if_unused()
-            return
-        # A finalizer that sends a command would never get its reply. The timer asks again.
-        if _may_hold_our_lock(frame):
-            return
-        self._usage_at_request = None
-        # The application may have collected, or called `gc.disable()`, since the request.
-        if _is_collection_due():
-            self._collect()
-
-    def _collect(self) -> None:
+    def collect(self) -> None:
         self._young_collection_count += 1
         if self._young_collection_count <= gc.get_threshold()[1]:
             gc.collect(0)
@@ -194,6 +142,106 @@ class _BackgroundGarbageCollector:
         if blocks >= _FULL_COLLECTION_GROWTH_FACTOR * self._baseline_heap_blocks:
             gc.collect()
             self._baseline_heap_blocks = sys.getallocatedblocks()
+
+
+class _Timer(NamedTuple):
+    """A timer thread, and the event that makes it exit."""
+
+    thread: threading.Thread
+    stop: threading.Event
+
+
+class _BackgroundGarbageCollector:
+    """The replacement for automatic collection, which all servers and caches of a process share.
+
+        stopped --a user is added--> in use --the last user is removed--> unused
+        unused --a user is added--> in use
+        unused --the main thread responds--> stopped
+
+    Unless it is stopped, there is a timer, and automatic collection is suspended. Only the main
+    thread stops it, because the thread that resumes automatic collection may well start one.
+    """
+
+    def __init__(self) -> None:
+        #: Guards the count and the timer. It is reentrant, because the main thread may be
+        #: interrupted while it holds the lock.
+        self._lock = threading.RLock()
+        self._user_count = 0
+        self._timer: _Timer | None = None
+        self._main_thread_call = hosting.MainThreadCall(self._run_in_main_thread)
+        self._main_thread_wait = _MainThreadWait()
+        self._generations = _Generations()
+
+    def add_user(self) -> None:
+        with self._lock:
+            self._user_count += 1
+            if self._timer is None:
+                stop = threading.Event()
+                thread = threads.start(
+                    lambda: self._run_timer(stop), THREAD_NAME, calls_application=True
+                )
+                self._timer = _Timer(thread, stop)
+            _suspend_automatic_gc()
+
+    def remove_user(self) -> None:
+        with self._lock:
+            self._user_count -= 1
+        if not self._user_count:
+            self._main_thread_call.request()
+
+    def after_fork(self) -> None:
+        """Resume automatic collection in a child process, which has none of our threads."""
+        self._lock = threading.RLock()
+        self._user_count = 0
+        if self._timer is not None:
+            self._timer = None
+            self._resume_automatic_gc_if_stopped()
+
+    def _run_timer(self, stop: threading.Event) -> None:
+        while not stop.wait(_COLLECTION_INTERVAL_S):
+            with self._lock:
+                if stop.is_set():
+                    return
+                # The application may have set a new threshold.
+                _suspend_automatic_gc()
+            if _is_collection_due():
+                if self._main_thread_wait.should_timer_collect():
+                    self._generations.collect()
+                self._main_thread_call.request()
+            elif not gc.isenabled():
+                self._main_thread_wait.end()
+
+    def _run_in_main_thread(self, frame: FrameType | None) -> None:
+        """Run between two instructions, where Python could also collect by itself."""
+        if not self._user_count:
+            self._stop_if_unused()
+            return
+        # A finalizer that sends a command would never get its reply. The timer asks again.
+        if _may_hold_our_lock(frame):
+            return
+        self._main_thread_wait.end()
+        # The application may have collected, or called `gc.disable()`, since the request.
+        if _is_collection_due():
+            self._generations.collect()
+
+    def _stop_if_unused(self) -> None:
+        with self._lock:
+            timer = self._timer
+            if self._user_count or timer is None:
+                return
+            self._timer = None
+            timer.stop.set()
+        # The timer needs the lock to exit. In the meantime, a new user may start another timer.
+        try:
+            timer.thread.join(_STOP_TIMEOUT_S)
+        finally:
+            self._resume_automatic_gc_if_stopped()
+
+    def _resume_automatic_gc_if_stopped(self) -> None:
+        with self._lock:
+            if self._timer is None:
+                self._main_thread_wait.end()
+                gc.set_threshold(_application_threshold())
 
 
 _COLLECTOR: Final = _BackgroundGarbageCollector()

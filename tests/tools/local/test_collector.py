@@ -32,7 +32,7 @@ def _frequent_collections(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         monkeypatch.setattr(background_gc, "_COLLECTION_INTERVAL_S", 0.001)
         before = gc.get_threshold()
         gc.set_threshold(*GC_THRESHOLDS)
-        monkeypatch.setattr(shared, "_collect", lambda: None)
+        monkeypatch.setattr(shared._generations, "collect", lambda: None)
         yield
         gc.set_threshold(*before)
 
