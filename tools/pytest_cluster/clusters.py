@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from .isolation import Isolation, cleanup_in_this_process
+from .cleanup import cleanup_in_this_process
+from .isolation import Isolation
 from .session_server import CLUSTER_FIXTURE_NAME, value_for_fixture
 from .settings import FactoryArguments, new_cluster, recording_timeline
 

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from .isolation import Isolation, cleanup_in_this_process
+from .cleanup import cleanup_in_this_process
+from .isolation import Isolation
 from .settings import get_bool_setting
 
 if TYPE_CHECKING:
