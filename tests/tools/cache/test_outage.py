@@ -67,7 +67,7 @@ async def test_cache_request_to_slow_server_succeeds_without_reconnect_loop(
     async with anyio.create_task_group() as tasks:
         servers = ServerConnections(tasks, ["redis://slow"], 60.0, KeyWatches())
         assert await servers.call(b"k", ["GET", "k"]) == [b"OK"]
-        servers.close()
+        servers.links.close()
 
 
 class BusyWire(FakeWire):
@@ -102,7 +102,7 @@ async def test_cache_does_not_mark_overloaded_server_down_while_it_still_replies
         assert 0 < len(timed_out_at) < 9
         await trio.sleep_until(trio.current_time() + 10)
         assert await servers.call(b"k", ["GET", "k"]) == [b"OK"]
-        servers.close()
+        servers.links.close()
 
 
 async def test_closing_server_link_fails_pending_call_with_link_lost_error(
@@ -175,7 +175,7 @@ async def test_cancelled_caller_does_not_abort_wait_command_shared_with_others()
 
         async def ask(scope: trio.CancelScope) -> None:
             with scope:
-                counts.append(await servers._wait_for_replicas(cast("ServerLink", link), 1))
+                counts.append(await servers._replica_acks.wait(cast("ServerLink", link), 1))
 
         for scope in scopes:
             tasks.start_soon(ask, scope)
@@ -213,7 +213,7 @@ async def test_cache_switches_to_next_server_after_call_to_frozen_one_times_out(
             await servers.failed_shards.wait_for_recovery(b"k")
             assert await servers.call(b"k", ["DEL", "k"]) == [b"OK"]
         finally:
-            servers.close()
+            servers.links.close()
 
 
 class FreezingWire(FakeWire):

@@ -14,7 +14,7 @@ import anyio
 from attrs import define, field
 
 from ....node.cluster_client.channel import Command, Reply
-from ..connections.servers import SUBSCRIBE_LINK_NAME
+from ..connections.link_pool import SUBSCRIBE_LINK_NAME
 from ..errors import LOG, CacheError, LockLostError, LockTimeoutError, ServerError, UnavailableError
 from ..storage.cache_state import CacheState
 from ..storage.leases import run_if_unchanged_command
