@@ -107,16 +107,16 @@ def judge(run: Run) -> Verdict:
     if run.has_passed:
         return Verdict.PASSED
     # After a successful retry, a timeout has another cause, such as waiting for one's own lock.
-    may_be_reported = run.fired.kind == LOST_REPLY and run.second_reply is None
+    may_be_reported = run.fired.kind == LOST_REPLY and run.reaction.second_reply is None
     if may_be_reported and _has_connection_error(run.thread_errors):
         return Verdict.REPORTED
     if run.hung_at is not None:
         return Verdict.HANG
     if may_be_reported and _has_connection_error(run.errors[:1]):
         return Verdict.REPORTED
-    if run.fired.kind == CONFLICT and not run.was_resent:
+    if run.fired.kind == CONFLICT and not run.reaction.was_resent:
         return Verdict.NOT_RETRIED
-    if run.fired.kind == LOST_REPLY and not (run.was_resent or run.fired.is_watched_exec):
+    if run.fired.kind == LOST_REPLY and not (run.reaction.was_resent or run.fired.is_watched_exec):
         return Verdict.HANDLED
     is_assertion = isinstance(run.errors[0], AssertionError | pytest.fail.Exception)
     if is_assertion and _has_only_changed_count(run, run.fired):
@@ -126,7 +126,7 @@ def judge(run: Run) -> Verdict:
 
 def _has_only_changed_count(run: Run, fault: Fault) -> bool:
     """Return whether a harmless resend has returned another number, as a second DEL does."""
-    replies = fault.step.reply, run.second_reply or b""
+    replies = fault.step.reply, run.reaction.second_reply or b""
     return (
         cause_of(run, fault) is Cause.CHANGED_REPLY
         and len({re.sub(rb"(?m)^:\d+", b":", each) for each in replies}) == 1
@@ -155,9 +155,9 @@ def cause_of(run: Run, fault: Fault) -> Cause:
         return Cause.STRANDED
     if _CONSUMING_COMMANDS.fullmatch(fault.command):
         return Cause.CONSUMED
-    if not run.was_resent:
+    if not run.reaction.was_resent:
         return Cause.GAVE_UP
-    if run.was_applied_twice or run.second_reply == fault.step.reply:
+    if run.reaction.was_applied_twice or run.reaction.second_reply == fault.step.reply:
         return Cause.DUPLICATE
     if fault.step.origin.library and fault.step.origin.library.function == "do_release":
         return Cause.RELEASE
@@ -240,15 +240,17 @@ def _format_rows(rows: Iterable[tuple[str, object]]) -> list[str]:
 
 
 def _describe_reaction(run: Run, fault: Fault) -> str:
+    reaction = run.reaction
     if fault.kind != LOST_REPLY:
-        return f"Your code {'tried' if run.was_resent else 'did not try'} again."
-    if fault.is_watched_exec and not run.was_resent:
+        return f"Your code {'tried' if reaction.was_resent else 'did not try'} again."
+    if fault.is_watched_exec and not reaction.was_resent:
         return "The transaction committed, but redis-py treats this as a WatchError."
-    if run.second_reply is None:
-        return f"The client {'resent it, and blocked' if run.was_resent else 'did not resend it'}."
-    effect = "was applied twice" if run.was_applied_twice else "had no further effect"
+    if reaction.second_reply is None:
+        action = "resent it, and blocked" if reaction.was_resent else "did not resend it"
+        return f"The client {action}."
+    effect = "was applied twice" if reaction.was_applied_twice else "had no further effect"
     text = f"The client resent it, and it {effect}."
-    first, second = _describe_reply(fault.step.reply), _describe_reply(run.second_reply)
+    first, second = _describe_reply(fault.step.reply), _describe_reply(reaction.second_reply)
     if first != second:
         text += f" The lost reply was {first}, but your code received {second}."
     return text
