@@ -10,7 +10,12 @@ from ..node.core import (
     hash64,
 )
 from ..node.data.module_types import PackedValue, size_of
-from ..node.extensions.budget import OverBudgetError
+from ..node.extensions.budget import (
+    OverBudgetError,
+    budget_allowance,
+    log_warning,
+    spend_on_pattern,
+)
 from ..node.extensions.coverage import coverage_error, encode_coverage
 from ..node.extensions.databases import covered_slots, delete_keys, filter_expired_keys, key_names
 from ..node.extensions.running import index_update_budget
@@ -24,6 +29,7 @@ __all__ = [
     "Vectors",
     "bloom_add",
     "bloom_contains",
+    "budget_allowance",
     "compile_glob",
     "coverage_error",
     "covered_slots",
@@ -35,6 +41,8 @@ __all__ = [
     "hash64",
     "index_update_budget",
     "key_names",
+    "log_warning",
     "parse_unsigned",
     "size_of",
+    "spend_on_pattern",
 ]

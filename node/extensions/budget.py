@@ -77,34 +77,7 @@ class Budget:
         self._steps_left = inf
         self._memory_limit_bytes = inf
         self._is_limited = is_limited
-        self.renew()
-
-    def for_update(self) -> Budget:
-        """Return a fresh budget for an index update. Internal to this package.
-
-        The same limits apply on replicas and while loading.
-        """
-        return Budget(self._config, self.timer, self._log)
-
-    @property
-    def allowance(self) -> tuple[float, float]:
-        """The steps and bytes that a new budget gets with the current configuration.
-
-        Internal to this package.
-        """
-        if self._config is None:
-            return inf, inf
-        return self._config.extension_time_limit * BUDGET_STEPS_PER_MS or inf, command_memory_limit(
-            self._config
-        )
-
-    def warn(self, text: str) -> None:
-        """Log a failure that no client is told about, such as a skipped index update.
-
-        Internal to this package.
-        """
-        if self._log is not None:
-            self._log.warning(text)
+        renew_budget(self)
 
     def limit_to_reply(self) -> None:
         """Apply the client's output limit. Use this once all further memory is for the reply."""
@@ -112,15 +85,6 @@ class Budget:
         if self._reply_limit_bytes and self._is_limited and limit_bytes < self._memory_limit_bytes:
             self._memory_limit_bytes = limit_bytes
             self._memory_limit_directive = b"client-output-buffer-limit"
-
-    def renew(self, held_bytes: int = 0) -> None:
-        """Reset the step allowance after other clients have been served. Internal to this package.
-
-        `held_bytes` is the memory held by other suspended commands, which reduces the limit.
-        """
-        if self._config is not None and self._is_limited:
-            self._steps_left, limit_bytes = self.allowance
-            self._memory_limit_bytes = max(limit_bytes - held_bytes, _MIN_MEMORY_LIMIT_BYTES)
 
     def spend(self, steps: float = 0, size_bytes: int = 0) -> None:
         """Charge for work, and for memory that stays in use until the command ends."""
@@ -136,15 +100,6 @@ class Budget:
         if self.used_bytes + size_bytes > self._memory_limit_bytes:
             raise memory_limit_error(self._memory_limit_bytes, self._memory_limit_directive)
 
-    def spend_on_pattern(self, text_length: int, program_size: int) -> None:
-        """Charge for the worst case of a regular expression match, which is uninterruptible.
-
-        Internal to this package.
-        """
-        self.spend(
-            (text_length + _REGEX_SETUP_COST_BYTES) * program_size / _REGEX_INSTRUCTIONS_PER_STEP
-        )
-
     def start_timeout(self, timeout_ms: int = 0) -> None:
         """Abort the command at its first `yield` after `timeout_ms` has elapsed.
 
@@ -154,10 +109,50 @@ class Budget:
             longest_ms = self._config.extension_time_limit * _YIELDING_TIME_LIMIT_FACTOR or inf
             self._deadline_ns = self.timer() + min(timeout_ms or inf, longest_ms) * 1_000_000
 
-    def timeout_error(self) -> OverBudgetError | None:
-        """Return the error to raise at a `yield`, or None if the deadline hasn't passed.
 
-        Internal to this package.
-        """
-        is_over = self._deadline_ns < inf and self.timer() > self._deadline_ns
-        return OverBudgetError(b"ERR Timeout limit was reached") if is_over else None
+# Extension authors see `Budget`, so what only the node and its built-in modules need follows here.
+
+
+def new_update_budget(budget: Budget) -> Budget:
+    """Return a fresh budget for an index update.
+
+    The same limits apply on replicas and while loading.
+    """
+    return Budget(budget._config, budget.timer, budget._log)
+
+
+def budget_allowance(budget: Budget) -> tuple[float, float]:
+    """Return the steps and bytes that a new budget gets with the current configuration."""
+    config = budget._config
+    if config is None:
+        return inf, inf
+    return config.extension_time_limit * BUDGET_STEPS_PER_MS or inf, command_memory_limit(config)
+
+
+def log_warning(budget: Budget, text: str) -> None:
+    """Log a failure that no client is told about, such as a skipped index update."""
+    if budget._log is not None:
+        budget._log.warning(text)
+
+
+def renew_budget(budget: Budget, held_bytes: int = 0) -> None:
+    """Reset the step allowance after other clients have been served.
+
+    `held_bytes` is the memory held by other suspended commands, which reduces the limit.
+    """
+    if budget._config is not None and budget._is_limited:
+        budget._steps_left, limit_bytes = budget_allowance(budget)
+        budget._memory_limit_bytes = max(limit_bytes - held_bytes, _MIN_MEMORY_LIMIT_BYTES)
+
+
+def spend_on_pattern(budget: Budget, text_length: int, program_size: int) -> None:
+    """Charge for the worst case of a regular expression match, which is uninterruptible."""
+    budget.spend(
+        (text_length + _REGEX_SETUP_COST_BYTES) * program_size / _REGEX_INSTRUCTIONS_PER_STEP
+    )
+
+
+def timeout_error(budget: Budget) -> OverBudgetError | None:
+    """Return the error to raise at a `yield`, or None if the deadline hasn't passed."""
+    is_over = budget._deadline_ns < inf and budget.timer() > budget._deadline_ns
+    return OverBudgetError(b"ERR Timeout limit was reached") if is_over else None

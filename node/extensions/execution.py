@@ -183,8 +183,8 @@ class Key[V: Value]:
         self.value = None
         self._is_emptied = True
 
-    def commit(self, event: bytes, *, is_unchanged: bool) -> None:
-        """Commit the function's changes. Internal to this package."""
+    def _commit(self, event: bytes, *, is_unchanged: bool) -> None:
+        """Commit the function's changes."""
         database = self._database
         name = self.name
         value = self._value
@@ -201,8 +201,8 @@ class Key[V: Value]:
                 database.record_change(name, "d", event)
             database.record_change(name, "g", b"del")
 
-    def commit_before_suspend(self, event: bytes, *, is_unchanged: bool) -> None:
-        """Commit the changes of a function that is being suspended. Internal to this package.
+    def _commit_before_suspend(self, event: bytes, *, is_unchanged: bool) -> None:
+        """Commit the changes of a function that is being suspended.
 
         Replicas receive the value, because they don't repeat the work. The value is read again when
         the function resumes.
@@ -210,7 +210,7 @@ class Key[V: Value]:
         database = self._database
         name = self.name
         dirty = database.effects.dirty
-        self.commit(event, is_unchanged=is_unchanged)
+        self._commit(event, is_unchanged=is_unchanged)
         if database.effects.dirty != dirty:
             commands: Iterable[Sequence[bytes]] = [(b"DEL", name)]
             if self._value is not None:
@@ -221,8 +221,8 @@ class Key[V: Value]:
         self._is_new = False
         self._is_emptied = False
 
-    def propagate_after_failure(self, event: bytes) -> None:
-        """Resend the value to replicas and the AOF after a failure. Internal to this package."""
+    def _propagate_after_failure(self, event: bytes) -> None:
+        """Resend the value to replicas and the AOF after a failure."""
         if self._value is not None and not self._is_value_assigned:
             propagate_value_after_failure(self._database, self.name, self._value, event)
 
@@ -325,13 +325,13 @@ def wrap_key_function(
             result = function(*arguments)
         except Exception as failure:
             for key in keys if _may_leave_partial_changes(failure) else ():
-                key.propagate_after_failure(event)
+                key._propagate_after_failure(event)
             raise
         finally:
             running.end(started_ns)
             running.writable_keys = []  # Don't keep their values alive after a DEL.
         for key in keys:
-            key.commit(event, is_unchanged=running.has_declared_no_change)
+            key._commit(event, is_unchanged=running.has_declared_no_change)
         return encode_reply(running, session, result, is_write)
 
     return write_command if is_write else read_command
@@ -426,7 +426,7 @@ class _KeyAccessSection:
         if isinstance(failure, Exception) and not _may_leave_partial_changes(failure):
             return
         for key in self._keys:
-            key.commit_before_suspend(
+            key._commit_before_suspend(
                 self._keyspace_event, is_unchanged=running.has_declared_no_change
             )
 

@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol
 from ..core import ExtensionFrame
 from ..dispatch.session import OUTPUT_LIMIT_EXEMPT_BYTES, Session
 from ..resp.encoder import ReplyTooLargeError
-from .budget import Budget, command_memory_limit, memory_limit_error
+from .budget import Budget, command_memory_limit, memory_limit_error, new_update_budget
 
 #: The minimum interval between warnings about the same slow function.
 _SLOW_WARNING_INTERVAL_MS: Final = 60_000
@@ -153,7 +153,7 @@ def index_update_budget(limits: Budget) -> Iterator[None]:
     running = THREAD_STATE.running_command
     outer = running.index_update_budget
     try:
-        running.index_update_budget = limits.for_update()
+        running.index_update_budget = new_update_budget(limits)
         yield
     finally:
         running.index_update_budget = outer

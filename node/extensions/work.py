@@ -27,7 +27,7 @@ from ..dispatch.holds import RequestHolds
 from ..dispatch.session import Session, Wait
 from ..errors import CommandError
 from ..resp.encoder import NO_REPLY
-from .budget import Budget
+from .budget import Budget, renew_budget, timeout_error
 from .running import THREAD_STATE
 
 
@@ -249,8 +249,8 @@ class _Coroutine:
             self.budget = budget
             running.set_budget(budget)
             if held_bytes is not None:
-                budget.renew(held_bytes)
-            failure = failure or budget.timeout_error()
+                renew_budget(budget, held_bytes)
+            failure = failure or timeout_error(budget)
             try:
                 if failure is not None:
                     job = self._generator.throw(failure)

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Any, Final
 
 from ....extension import Error, Key, budget, command, parse_float, wrong_arity
-from ....extension.unstable import compile_glob
+from ....extension.unstable import compile_glob, spend_on_pattern
 from .elements import Array, parse_index
 from .reading import SYNTAX_ERROR_MESSAGE, elements_in_range, parse_limit
 
@@ -155,11 +155,11 @@ def _glob_predicate(pattern: bytes, ignores_case: bool) -> _Predicate:
 
 
 def _with_budget_charge(test: _Predicate, program_size: int) -> _Predicate:
-    spend = budget().spend_on_pattern
-    spend(0, program_size)
+    limits = budget()
+    spend_on_pattern(limits, 0, program_size)
 
     def run(text: bytes) -> object:
-        spend(len(text), program_size)
+        spend_on_pattern(limits, len(text), program_size)
         return test(text)
 
     return run

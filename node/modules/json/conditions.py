@@ -12,6 +12,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from ....extension import Error, budget
+from ....extension.unstable import spend_on_pattern
 
 #: Called with the current value and the whole document. Conditions may return a bool.
 OperandEvaluator = Callable[[Any, Any], Any]
@@ -83,7 +84,7 @@ def _regex_search(text: Any, pattern: Any) -> bool:
     if type(text) is not str or type(pattern) is not str or len(pattern) > _REGEX_LENGTH_MAX:
         return False
     compiled, program_size = _compile_regex(pattern)
-    budget().spend_on_pattern(len(text), program_size)
+    spend_on_pattern(budget(), len(text), program_size)
     return compiled is not None and compiled.search(text) is not None
 
 

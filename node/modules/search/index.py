@@ -8,7 +8,14 @@ from typing import Any, Final, TypeGuard
 from attrs import define
 
 from ....extension import Budget, Error, budget, metadata, peek
-from ....extension.unstable import HashValue, OverBudgetError, index_update_budget, key_names
+from ....extension.unstable import (
+    HashValue,
+    OverBudgetError,
+    budget_allowance,
+    index_update_budget,
+    key_names,
+    log_warning,
+)
 from ..json.documents import Document
 from ..json.paths import Path, parse_path_argument, serialize_matches
 from ..json.serialization import serialize
@@ -222,21 +229,22 @@ class Index:
         self.last_error_key = key
         if isinstance(failure, OverBudgetError):
             self._over_budget_keys[key] = None
-            (steps, size) = self._budget.allowance
+            (steps, size) = budget_allowance(self._budget)
             (old_steps, old_size) = self._smallest_exceeded_budget
             self._smallest_exceeded_budget = min(steps, old_steps), min(size, old_size)
         now_ns = self._budget.timer()
         if now_ns >= self._next_warning_ns:
             self._next_warning_ns = now_ns + _WARNING_INTERVAL_NS
-            self._budget.warn(
+            log_warning(
+                self._budget,
                 f"The key {key[:_FAILURE_TEXT_BYTES_MAX]!r} was left out of the index "
-                f"{self.name!r}: {reason!r}. FT.INFO counts all such failures."
+                f"{self.name!r}: {reason!r}. FT.INFO counts all such failures.",
             )
 
     def _requeue_over_budget_keys(self) -> None:
         """Queue the documents that exceeded their budget, if a limit has been raised since."""
         if self._over_budget_keys and any(
-            map(gt, self._budget.allowance, self._smallest_exceeded_budget, strict=False)
+            map(gt, budget_allowance(self._budget), self._smallest_exceeded_budget, strict=False)
         ):
             self._keys_awaiting_initial_scan += reversed(self._over_budget_keys)
             self._over_budget_keys.clear()

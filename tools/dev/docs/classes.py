@@ -2,12 +2,10 @@
 
 import json
 from collections.abc import Iterator
-from pkgutil import resolve_name
 from typing import Final
 
 from clustrio import _MODULE_BY_EXPORT, extension
 
-from ..interface import is_private
 from ..interface.python import CLASSES_WITH_PRIVATE_INIT, RETURNED_CLASSES
 
 #: For each page: its title, and the module prefix of its classes.
@@ -40,11 +38,8 @@ def pages() -> Iterator[tuple[str, str]]:
 
 def _api_entry(path: str, **options: object) -> str:
     """Return the mkdocstrings block for a name, without its private members."""
-    module, _, name = path.rpartition(".")
-    exported = resolve_name(f"{module}:{name}")
-    members = vars(exported).items() if isinstance(exported, type) else {}.items()
-    hidden = [f"!^{each}$" for each, member in members if is_private(member.__doc__)]
-    options["filters"] = ["!^_", "^__call__$", *hidden]
+    name = path.rpartition(".")[2]
+    options["filters"] = ["!^_", "^__call__$"]
     options["merge_init_into_class"] = not (
         name in CLASSES_WITH_PRIVATE_INIT or path in RETURNED_CLASSES
     )

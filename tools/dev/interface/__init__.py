@@ -22,8 +22,3 @@ class Entry(NamedTuple):
         separator = "." if self.kind in ("python", "object") else " "
         member = f"{separator}{self.member}" if self.member else ""
         return f"{self.kind} {self.name}{member}"
-
-
-def is_private(doc: str | None) -> bool:
-    """Return whether a docstring or comment declares that its subject is private."""
-    return "Internal to this package" in " ".join((doc or "").split())

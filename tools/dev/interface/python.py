@@ -12,7 +12,7 @@ from typing import Any, Final
 from clustrio import _MODULE_BY_EXPORT
 from clustrio.tools.common.maturity import Maturity, maturity_of
 
-from . import Entry, is_private
+from . import Entry
 
 #: The classes of the objects that exported names return. Users don't import or instantiate them.
 RETURNED_CLASSES: Final = (
@@ -99,8 +99,6 @@ def _class_entries(kind: str, name: str, cls: type, *, has_public_init: bool) ->
         yield from _constructor_entries(kind, name, init)
     for member, value in members.items():
         value = getattr(value, "__func__", value)
-        if is_private(value.__doc__):
-            continue
         is_property = isinstance(value, property | cached_property)
         if (is_property or inspect.isfunction(value)) and (
             member in _PUBLIC_SPECIAL_METHODS or (value.__doc__ and not member.startswith("_"))
@@ -118,7 +116,7 @@ def _class_entries(kind: str, name: str, cls: type, *, has_public_init: bool) ->
         if isinstance(statement, ast.AnnAssign)
     ]
     for member in {*fields, *comments}:
-        if not member.startswith("_") and not is_private(comments.get(member)):
+        if not member.startswith("_"):
             yield Entry(kind, name, member, doc=comments.get(member))
 
 
@@ -134,11 +132,11 @@ def _constructor_entries(kind: str, name: str, init: Any) -> Iterator[Entry]:
 
 
 def _signature(function: Any, without: frozenset[str] = frozenset()) -> str:
-    """Format a function's public parameters, without their annotations."""
+    """Format a function's parameters, without their annotations."""
     parameters = [
         each.replace(annotation=each.empty, default=_comparable_default(each.default))
         for name, each in inspect.signature(function).parameters.items()
-        if name not in {"self", "cls", *without} and not name.startswith("_")
+        if name not in {"self", "cls", *without}
     ]
     text = str(inspect.Signature(parameters)).replace("=Ellipsis", "=...")
     return f"{text} async" if inspect.iscoroutinefunction(function) else text
