@@ -89,6 +89,7 @@ class _Pending(NamedTuple):
     args: list[bytes] | None = None
     #: The transaction that the request runs, if it is an EXEC.
     queued: Sequence[list[bytes]] | None = None
+    #: The error that replaces the server's reply to a request that was rejected on purpose.
     injected_reply: bytes | None = None
     #: Whether later requests wait, because they must not run if this reply is lost.
     holds_later_requests: bool = False
@@ -119,16 +120,25 @@ class _Unsent:
 
 
 class Conversation:
-    """Decides what to forward between one client and a server. It does no I/O."""
+    """Decides what to forward between one client and a server. It does no I/O.
+
+    At first, each request is paired with a reply. That ends at a command such as SUBSCRIBE, or at a
+    protocol error. The earlier requests still get their replies, and all other data passes through.
+
+    While there is a rule, a message is held back until it is complete, so that it can be replaced.
+    Without a rule, its parts are forwarded as they arrive, and it can't be replaced any longer.
+    """
 
     def __init__(self, rules: RuleSet) -> None:
         self._rules = rules
-        #: None once further replies can't be paired with requests, which ends all filtering.
-        self._request_parser: ExactParser | None = ExactParser(is_unauthenticated=False)
+        #: Whether further requests are paired with replies, without which no rule can apply.
+        self._is_pairing = True
+        self._request_parser = ExactParser(is_unauthenticated=False)
         self._reply_parser = RawReader()
         self._requests = _Unsent()
         self._replies = _Unsent()
         self._pending: deque[_Pending] = deque()
+        #: The requests since MULTI, or None outside a transaction.
         self._transaction: list[list[bytes]] | None = None
         #: Whether a reply was lost, so that the connection must be closed.
         self.has_lost_reply = False
@@ -137,26 +147,28 @@ class Conversation:
         """Return what to send to the server. Call it without data to release held requests."""
         unsent = self._requests
         unsent.data += data
-        if self._request_parser is not None:
-            self._request_parser.feed(data)
+        parser = self._request_parser
+        if self._is_pairing:
+            parser.feed(data)
         parts = []
-        while (parser := self._request_parser) is not None and not self._is_holding_requests():
+        while self._is_pairing and not self._is_holding_requests():
             try:
                 args = parser.next_request(LONG_MAX)
             except ProtocolError:
                 # The server reports the error, and closes the connection.
-                self._request_parser = None
+                self._is_pairing = False
                 break
-            if args is False:
+            if args is False:  # The next request is incomplete.
                 if not self._rules:
                     parts.append(unsent.take_all())
                 break
             is_whole = not unsent.sent_bytes
+            # The parser still holds exactly the data that follows this request.
             size = unsent.sent_bytes + len(unsent.data) - parser.buffered_bytes
             request = unsent.take_message(size)
             replacement = self._on_request(args, can_replace=is_whole) if args else None
             parts.append(replacement or request)
-        if self._request_parser is None:
+        if not self._is_pairing:
             parts.append(unsent.take_all())
         return b"".join(parts)
 
@@ -178,7 +190,7 @@ class Conversation:
             self._pending.append(_Pending(injected_reply=rejected_exec_error(error).encoded()))
             return _REJECTED_EXEC
         if _ends_pairing(name, args):
-            self._request_parser = None
+            self._is_pairing = False
             return None
         if name in _TRANSACTION_ENDS:
             self._transaction = None
@@ -202,7 +214,8 @@ class Conversation:
         parts: list[bytes] = []
         while self._is_parsing_replies() and (reply := self._next_reply()):
             rest = unsent.take_message(len(reply))
-            is_paired = self._pending and not reply.startswith(b">")
+            is_push = reply.startswith(b">")
+            is_paired = self._pending and not is_push
             pending = self._pending.popleft() if is_paired else _Pending()
             if self._claim_lost_reply(pending, reply):
                 self.has_lost_reply = True
@@ -218,12 +231,12 @@ class Conversation:
             return self._reply_parser.take_reply()
         except hiredis.ProtocolError:
             # Another kind of server has switched to its own protocol, as for replication.
-            self._request_parser = None
+            self._is_pairing = False
             self._pending.clear()
             return None
 
     def _is_parsing_replies(self) -> bool:
-        return self._request_parser is not None or bool(self._pending)
+        return self._is_pairing or bool(self._pending)
 
     def _claim_lost_reply(self, pending: _Pending, reply: bytes) -> bool:
         if pending.args is None or not self._rules:
