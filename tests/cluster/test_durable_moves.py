@@ -6,7 +6,7 @@ import pytest
 
 from clustrio import LocalCluster
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.local.node import cluster_nodes_of, myself_of
+from clustrio.tools.local.node import cluster_nodes_of, myself_of, reports_ok
 
 from ..support.admin_commands import run_admin
 from ..support.slot_moves import import_like_redis_cli
@@ -33,7 +33,7 @@ def cluster() -> Iterator[LocalCluster]:
 def test_new_node_forms_durable_shard_when_it_receives_slots(cluster: LocalCluster) -> None:
     cluster.client().set("{06S}", "value")
     new = cluster.add_node()
-    wait_for(new.is_ok)
+    wait_for(lambda: reports_ok(new))
     assert not durable_info(new).get("durable_in_sync_members")
     assert cluster.migrate(0, to=new) == 1
     assert new.call("GET", "{06S}") == b"value"

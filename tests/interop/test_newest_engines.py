@@ -508,5 +508,5 @@ def test_election_ends_the_outage_if_a_clustrio_primary_returns_after_its_fail(
         primary.resume()
         primary.call("PING")
         replica.call("CONFIG", "SET", "cluster-replica-no-failover", "no")
-        wait_for(their_voter.is_ok)
+        wait_for(lambda: reports_ok(their_voter))
         assert replica.role == "primary"

@@ -10,6 +10,7 @@ import pytest
 
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster
+from clustrio.tools.local.node import internals_of
 
 from ...support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 
@@ -100,7 +101,7 @@ def test_infinite_loop_in_extension_returns_error_and_node_recovers(cluster: Loc
     assert "extension-time-limit" in owner.log()
     assert "blocked all clients" in owner.log()
     assert owner.call("PILE.ADD", "pile", 2) == 3
-    reader = replica.connect()
+    reader = internals_of(replica).connect()
     reader.call("READONLY")
     wait_for(lambda: reader.call("DUMP", "pile") == owner.call("DUMP", "pile"))
     reader.close()
@@ -113,7 +114,7 @@ def test_extension_call_rejects_key_in_different_slot(cluster: LocalCluster) -> 
     assert owner.call("COPY.TEXT", "{a}1", "{a}2") == b"OK"
     with pytest.raises(CallError, match="do not hash to the same slot"):
         owner.call("COPY.TEXT", "{a}1", near)
-    with closing(replica.connect()) as reader:
+    with closing(internals_of(replica).connect()) as reader:
         reader.call("READONLY")
         wait_for(lambda: reader.call("MGET", "{a}1", "{a}2") == [b"2", b"1"])
 

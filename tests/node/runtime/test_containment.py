@@ -27,6 +27,7 @@ from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster
 from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.local.reuse import find_crash
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 from clustrio.tools.proxy.pubsub import ChannelListener
 from clustrio.tools.proxy.server import open_proxy
@@ -134,7 +135,7 @@ def test_uncontained_bugs_crash_node_with_logged_error(
             monkeypatch.setenv(FATAL_BUGS_ENV_VAR, "1")
             monkeypatch.setattr(forwarding, "resume_client", raise_injected_error)
         client.send(*args)
-        wait_for(cluster.find_crash)
+        wait_for(lambda: find_crash(cluster))
         assert "The node failed" in cluster.nodes[0].log()
         assert INJECTED_ERROR in cluster.nodes[0].log()
 
