@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from attrs import Factory, define
 
+from clustrio.tools.chaos import fault_runner
 from clustrio.tools.chaos.fault_runner import FaultRunner, Undo
 from clustrio.tools.chaos.history import History
 from clustrio.tools.chaos.plan import FaultPlan, Plan
@@ -205,7 +206,7 @@ def test_migrate_fault_skips_slot_of_unfinished_migration(
         return 0
 
     monkeypatch.setattr(cluster, "migrate", migrate)
-    monkeypatch.setattr(cluster.nodes[0], "myself", lambda: SimpleNamespace(slots=[7, 8]))
+    monkeypatch.setattr(fault_runner, "myself_of", lambda node: SimpleNamespace(slots=[7, 8]))
     runner.start_fault(FaultPlan("migrate", 0.0, 1.0, ("node:1",), ("node:2",), {}))
     wait_for(lambda: moves)
     if first_migration == "abandoned":
