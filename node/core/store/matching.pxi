@@ -66,7 +66,7 @@ cdef bint matches_glob_table(Slice table, Slice text) noexcept:
 
 @cython.final
 cdef class ScanResults:
-    """A buffer of the strings that match a pattern, encoded as RESP."""
+    """The strings that match a pattern, collected for a reply or in a list."""
 
     # `pattern` is set if `*` is its only wildcard, `table` for other patterns, and the predicate
     # `matches` for long ones. If none is set, everything matches.
@@ -77,10 +77,12 @@ cdef class ScanResults:
     cdef bint omits_values
     # The number of members examined and the number of strings collected.
     cdef uint64_t seen, count
-    cdef Buffer texts
+    # The strings are appended to `strings` if it is set, and otherwise to `encoded`, as RESP.
+    cdef list strings
+    cdef Buffer encoded
 
     def __dealloc__(self):
-        free(self.texts.at)
+        free(self.encoded.at)
 
     cdef int set_pattern(self, Slice pattern) except -1:
         """Set the pattern to filter by. It must outlive this object."""
@@ -108,8 +110,12 @@ cdef class ScanResults:
         return not self.omits_values
 
     cdef inline int take(self, Slice text) except -1:
+        """Collect a member or its value. It is copied, because `text` may be a scratch buffer."""
         self.count += 1
-        return add_bulk(&self.texts, text.at, text.size)
+        if self.strings is None:
+            return add_bulk(&self.encoded, text.at, text.size)
+        self.strings.append(copy_to_bytes(&text))
+        return 0
 
 
 cdef bint has_special_characters(Slice pattern) noexcept:
