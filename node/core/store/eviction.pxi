@@ -1,8 +1,22 @@
-"""Key access statistics and the selection of keys to evict."""
+"""Key access statistics and the selection of keys to evict.
+
+Each entry has a 24-bit *stamp*, whose meaning depends on the policy:
+
+    LRU and LRM    the time of the last access or change, in seconds
+    LFU            the time of the last access in minutes (16 bits), and a counter (8 bits)
+    adaptive       a tick (20 bits) and a use count (4 bits); see `adaptive.py`
+
+To choose a victim, the store ranks a few random keys, and keeps the best ones in a *pool* of
+candidates. The pool outlives the choice, so a candidate may have changed by the time it is taken.
+"""
 
 cdef enum:
     # The maximum number of keys sampled in one batch when choosing a key to evict.
     SAMPLE_BATCH_MAX = 16
+    # A batch may contain no key with a TTL. This limits the number of batches per requested sample.
+    BATCHES_PER_SAMPLE_MAX = 32
+    # The use count in a stamp of the adaptive policy.
+    STAMP_USE_COUNT_MASK = 15
 
 
 cdef class AccessStats(Table):
@@ -15,10 +29,9 @@ cdef class AccessStats(Table):
     cdef public int lfu_factor, lfu_decay_minutes
     cdef public bint is_no_touch
     # State for the adaptive policy: the slot and hash of the most recently written key, the time of
-    # the last census, the weight of each sample in the current census, and the value of
-    # `AdaptivePolicy.rank_version` when the pool was ranked.
+    # the last census, and the value of `AdaptivePolicy.rank_version` when the pool was ranked.
     cdef uint32_t written_slot, written_hash
-    cdef double census_at, weight
+    cdef double census_at
     cdef int64_t rank_version
 
     def __cinit__(self, *args, **options):
@@ -69,7 +82,7 @@ cdef class AccessStats(Table):
         cdef Slot *slot = self.table_at(entry_ref)
         self.reuse_sample.on_use_in_c(
             self.identity_of(key_of(entry_ref.entry), key_size(entry_ref.entry)),
-                               memory_of(entry_ref.entry) + table_memory(slot) // slot.count)
+            memory_of(entry_ref.entry) + table_memory(slot) // slot.count)
         return 0
 
     cdef inline int touch(self, EntryRef *entry_ref) except -1:
@@ -91,7 +104,7 @@ cdef class AccessStats(Table):
                 stamp = self.adaptive_policy.stamp_for_new_key_in_c(
                     self.identity_of(key_of(entry), key_size(entry)), eviction_bytes_of(entry))
             else:
-                stamp |= old_stamp & 15
+                stamp |= old_stamp & STAMP_USE_COUNT_MASK
         elif old_stamp >= 0 and (self.access_metric == TRACK_FREQUENCY or (
                 self.is_no_touch and self.access_metric != TRACK_LAST_CHANGE)):
             set_stamp(entry, <uint32_t>old_stamp)
@@ -136,7 +149,7 @@ cdef class AccessStats(Table):
         cdef uint32_t stamp = self.fresh_stamp()
         if self.adaptive_policy is not None:
             stamp = self.adaptive_policy.stamp_for_loaded_key_in_c(
-                stamp_of(entry) & 15 if has_count else 0)
+                stamp_of(entry) & STAMP_USE_COUNT_MASK if has_count else 0)
         set_stamp(entry, stamp)
 
     def set_access_tracking(self, int kind, AdaptivePolicy adaptive=None):
@@ -153,14 +166,17 @@ cdef class AccessStats(Table):
 
     def frequency(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry
-        return 0 if entry == NULL or self.access_metric != TRACK_FREQUENCY else self.counter_of(
-            entry)
+        if entry == NULL or self.access_metric != TRACK_FREQUENCY:
+            return 0
+        return self.counter_of(entry)
 
     def set_access_stats(self, bytes key, idle_s, frequency):
         cdef Entry *entry = self.find_object(key).entry
         if entry != NULL:
-            self.restore_access_stats(entry, -1 if idle_s is None else min(idle_s, STAMP_MASK),
-                             -1 if frequency is None else min(frequency, LFU_MAX))
+            self.restore_access_stats(
+                entry,
+                idle_s=-1 if idle_s is None else min(idle_s, STAMP_MASK),
+                frequency=-1 if frequency is None else min(frequency, LFU_MAX))
 
     cdef void restore_access_stats(self, Entry *entry, int64_t idle_s, int64_t frequency) noexcept:
         """Set a key's idle time or access frequency. Pass -1 for an unknown value."""
@@ -181,8 +197,11 @@ cdef class AccessStats(Table):
         return (self.adaptive_policy is not None and entry_ref.hash == self.written_hash
                 and entry_ref.slot == self.written_slot)
 
-    cdef uint64_t rank(self, int order, EntryRef *entry_ref) noexcept:
-        """Return a key's eviction rank. Higher ranks are evicted first."""
+    cdef uint64_t rank(self, int order, EntryRef *entry_ref, double census_weight) noexcept:
+        """Return a key's eviction rank. Higher ranks are evicted first.
+
+        The adaptive policy also counts the key in its census. Pass a weight of 0 to avoid that.
+        """
         cdef Entry *entry = entry_ref.entry
         if self.adaptive_policy is not None:
             if self._is_last_written(entry_ref):
@@ -190,7 +209,7 @@ cdef class AccessStats(Table):
             if self.has_expired(entry):
                 return INT64_MAX
             return self.adaptive_policy.eviction_rank_in_c(
-                stamp_of(entry), eviction_bytes_of(entry), self.weight)
+                stamp_of(entry), eviction_bytes_of(entry), census_weight)
         if order == EVICT_BY_EXPIRY:
             return (<uint64_t>1 << 63) - <uint64_t>expiry_of(entry)
         if order == EVICT_BY_ACCESS:
@@ -202,69 +221,77 @@ cdef class AccessStats(Table):
     cdef EntryRef choose_victim(self, int order, bint only_volatile, int samples) noexcept:
         """Return the next key to evict. Its entry is NULL if there is none."""
         cdef EntryRef entry_ref
-        cdef Slot *slot
-        cdef Candidate *candidate
-        cdef uint32_t sampled[SAMPLE_BATCH_MAX]
-        cdef int remaining = samples
-        cdef int tries = 32 * samples
-        cdef int count
-        cdef int index
+        cdef Slot *table
+        cdef uint32_t indexes[SAMPLE_BATCH_MAX]
+        cdef int samples_left = samples
+        cdef int batches_left = BATCHES_PER_SAMPLE_MAX * samples
+        cdef double census_weight = 0
+        cdef int count, number
         if self.adaptive_policy is not None:
-            self._begin_census(self.count_visible(only_volatile), samples)
-        while remaining > 0 and tries > 0 and self.count_visible(only_volatile):
-            tries -= 1
+            census_weight = self._begin_census(self.count_visible(only_volatile), samples)
+        while samples_left > 0 and batches_left > 0 and self.count_visible(only_volatile):
+            batches_left -= 1
             entry_ref = self.random_entry_ref(only_visible=True)
-            if only_volatile and not tries:
-                self._find_volatile(&entry_ref)
-            slot = self.table_at(&entry_ref)
-            # A slot's keys are sorted by hash, so consecutive keys are also a random sample, and
-            # the CPU can prefetch them in parallel.
-            count = 0
-            while entry_ref.index < slot.capacity and count < min(remaining, SAMPLE_BATCH_MAX):
-                if slot.table_words[entry_ref.index] and (
-                        not only_volatile
-                        or slot.table_words[entry_ref.index] >> VOLATILE_SHIFT & 1):
-                    prefetch(entry_of(slot.table_words[entry_ref.index]))
-                    sampled[count] = entry_ref.index
-                    count += 1
-                entry_ref.index += 1
-            remaining -= count
-            for index in range(count):
-                entry_ref.index = sampled[index]
-                entry_ref.hash = <uint32_t>(slot.table_words[entry_ref.index] >> HASH_SHIFT)
-                entry_ref.entry = entry_of(slot.table_words[entry_ref.index])
+            if only_volatile and not batches_left:
+                self._find_volatile(&entry_ref)  # The last batch must not be empty.
+            table = self.table_at(&entry_ref)
+            count = sample_batch(table, entry_ref.index, only_volatile, samples_left, indexes)
+            samples_left -= count
+            for number in range(count):
+                entry_ref.index = indexes[number]
+                entry_ref.hash = <uint32_t>(table.table_words[entry_ref.index] >> HASH_SHIFT)
+                entry_ref.entry = entry_of(table.table_words[entry_ref.index])
                 if order == EVICT_AT_RANDOM:
                     return entry_ref
-                self._add_candidate(&entry_ref, self.rank(order, &entry_ref))
-        self.weight = 0
+                self._add_candidate(&entry_ref, self.rank(order, &entry_ref, census_weight))
+        return self._take_best_candidate(order)
+
+    cdef inline EntryRef _take_best_candidate(self, int order) noexcept:
+        """Pop candidates until one is unchanged. Its entry is NULL if the pool runs out."""
+        cdef EntryRef entry_ref
+        cdef Candidate *candidate
         while self.pool_count:
             self.pool_count -= 1
             candidate = &self.pool[self.pool_count]
-            entry_ref.slot = candidate.slot
-            entry_ref.hash = <uint32_t>(candidate.table_word >> HASH_SHIFT)
-            slot = self.table_at(&entry_ref)
-            entry_ref.index = home_of(slot, entry_ref.hash)
-            while (entry_ref.index < slot.capacity
-                    and slot.table_words[entry_ref.index] != candidate.table_word):
-                if not slot.table_words[entry_ref.index]:
-                    entry_ref.index = slot.capacity
-                    break
-                entry_ref.index += 1
-            if entry_ref.index < slot.capacity:
-                entry_ref.entry = entry_of(candidate.table_word)
-                if (self.rank(order, &entry_ref) == candidate.rank if order == EVICT_BY_EXPIRY
-                        else entry_ref.entry.access == candidate.access
-                        and not (candidate.rank and self._is_last_written(&entry_ref))):
-                    return entry_ref
+            if (self._find_candidate(candidate, &entry_ref)
+                    and self._deserves_rank(order, candidate, &entry_ref)):
+                return entry_ref
         entry_ref.entry = NULL
         return entry_ref
 
-    cdef void _begin_census(self, double keys, int samples) noexcept:
-        self.weight = self.adaptive_policy.ticks_since_in_c(self.census_at) * keys / samples
+    cdef inline bint _find_candidate(self, Candidate *candidate, EntryRef *entry_ref) noexcept:
+        """Find a candidate's word, without reading its entry, which may have been freed."""
+        cdef Slot *table
+        entry_ref.slot = candidate.slot
+        entry_ref.hash = <uint32_t>(candidate.table_word >> HASH_SHIFT)
+        entry_ref.entry = entry_of(candidate.table_word)
+        entry_ref.is_expired = False
+        table = self.table_at(entry_ref)
+        entry_ref.index = home_of(table, entry_ref.hash)
+        while entry_ref.index < table.capacity and table.table_words[entry_ref.index]:
+            if table.table_words[entry_ref.index] == candidate.table_word:
+                return True
+            entry_ref.index += 1
+        return False
+
+    cdef inline bint _deserves_rank(
+            self, int order, Candidate *candidate, EntryRef *entry_ref) noexcept:
+        """Return whether nothing has improved a key's standing since it entered the pool."""
+        if order == EVICT_BY_EXPIRY:
+            return self.rank(order, entry_ref, census_weight=0) == candidate.rank
+        if entry_ref.entry.access != candidate.access:
+            return False
+        # A write within the same tick keeps the stamp, but lowers the key's rank to 0.
+        return not (candidate.rank and self._is_last_written(entry_ref))
+
+    cdef double _begin_census(self, double keys, int samples) noexcept:
+        """Start a census of the adaptive policy, and return the weight of each sampled key."""
+        cdef double weight = self.adaptive_policy.ticks_since_in_c(self.census_at) * keys / samples
         self.census_at = self.adaptive_policy.clock_ticks
         if self.rank_version != self.adaptive_policy.rank_version:
             self.rank_version = self.adaptive_policy.rank_version
             self.pool_count = 0
+        return weight
 
     cdef void _find_volatile(self, EntryRef *entry_ref) noexcept:
         """Advance to the next visible key that has a TTL. At least one such key must exist."""
@@ -319,7 +346,7 @@ cdef class AccessStats(Table):
         cdef EntryRef entry_ref = self.choose_victim(order, only_volatile, samples)
         if entry_ref.entry == NULL:
             return None
-        return self.rank(order, &entry_ref), key_object(entry_ref.entry)
+        return self.rank(order, &entry_ref, census_weight=0), key_object(entry_ref.entry)
 
     def evict(self, int64_t target_bytes, int max_count):
         cdef MemoryBudget budget = self.budget
@@ -334,3 +361,24 @@ cdef class AccessStats(Table):
             keys.append(key_object(entry_ref.entry))
             self.drop_into(&entry_ref, values, is_evicted=True)
         return keys, values
+
+
+cdef inline int sample_batch(
+        Slot *table, uint32_t start, bint only_volatile, int max_count, uint32_t *indexes) noexcept:
+    """Store the indexes of a batch of keys from index `start` on, and return their number.
+
+    A table's keys are sorted by hash, so consecutive keys are also a random sample, and the CPU can
+    prefetch them in parallel.
+    """
+    cdef uint32_t index = start
+    cdef uint64_t table_word
+    cdef int count = 0
+    max_count = min(max_count, SAMPLE_BATCH_MAX)
+    while index < table.capacity and count < max_count:
+        table_word = table.table_words[index]
+        if table_word and (not only_volatile or table_word >> VOLATILE_SHIFT & 1):
+            prefetch(entry_of(table_word))
+            indexes[count] = index
+            count += 1
+        index += 1
+    return count
