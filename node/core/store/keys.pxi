@@ -72,7 +72,7 @@ cdef bint restore_small_value(Call call, Slice payload, int64_t expire_at_ms) ex
     cdef const unsigned char *checksum_at = start + payload.size - PAYLOAD_CHECKSUM_BYTES
     cdef uint64_t expected = 0
     cdef Collection collection = None
-    cdef Buffer spaces[3]
+    cdef RdbScratch scratch
     cdef Slice text = Slice(b"", 0)
     memcpy(&expected, checksum_at, PAYLOAD_CHECKSUM_BYTES)
     if (payload.size > STRING_MAX or not 0 < end[0] | end[1] << 8 <= DEFAULT_RDB_VERSION
@@ -80,20 +80,18 @@ cdef bint restore_small_value(Call call, Slice payload, int64_t expire_at_ms) ex
             or call._find(1, &call.first, is_read=False, is_access=False) != NULL
             or call.first.is_hidden or crc64(start, checksum_at, 0) != expected):
         return False
-    memset(spaces, 0, sizeof(spaces))
+    memset(&scratch, 0, sizeof(scratch))
     try:
         if start[0] != TYPE_STRING:
             collection = read_small_collection(
-                start[0], &at, end, call.store.encoding_limits, spaces)
+                start[0], &at, end, call.store.encoding_limits, &scratch)
             if collection is None:
                 return False
-        elif not read_rdb_string(&at, end, spaces, &text) or text.size > STRING_MAX:
+        elif not read_rdb_string(&at, end, &scratch.text, &text) or text.size > STRING_MAX:
             return False
         write_small_value(call.store, &call.first.position, call.first.key, text, collection,
-                          expire_at_ms, &spaces[2])
+                          expire_at_ms, &scratch)
     finally:
-        free(spaces[0].at)
-        free(spaces[1].at)
-        free(spaces[2].at)
+        free_rdb_scratch(&scratch)
     call.report_change(c"g", b"restore", 1)
     return True

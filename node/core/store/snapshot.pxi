@@ -2,6 +2,9 @@
 
 `formats/rdb/` handles everything else, including unusual or corrupt input, and therefore produces
 all error messages. See `snapshot.py` for the functions that Python calls.
+
+The writers take the two parts of a `LongStringEncoder`: strings of more than `longest` bytes are
+compressed, and `encode` is the Python function that encodes such a string.
 """
 
 cdef enum:
@@ -20,6 +23,23 @@ cdef enum:
     LZF_SAVED_BYTES_MIN = 4
     # Longer values are compressed by Python.
     LZF_INPUT_MAX = 8192
+
+# Scratch space for reading keys. Strings that are in use at the same time need separate buffers.
+cdef struct RdbScratch:
+    Buffer key
+    # A string value, the body of a compact collection, or the name of a member.
+    Buffer text
+    Buffer field_value
+    # The packed form of a collection.
+    Buffer packed
+
+# Everything that precedes a value in a snapshot.
+cdef struct RdbKeyHeader:
+    Slice key
+    int type_number
+    int64_t expire_at_ms
+    # -1 if the snapshot doesn't contain this statistic.
+    int64_t idle_s, frequency
 
 
 # --- checksums ------------------------------------------------------------------------------------
@@ -84,7 +104,7 @@ cdef int64_t read_length(const unsigned char **at, const unsigned char *end) noe
 
 
 cdef bint read_rdb_string(const unsigned char **at, const unsigned char *end, Buffer *space,
-                    Slice *text) except -1:
+                          Slice *text) except -1:
     """Read a string. Return False if it is incomplete or has an unusual encoding.
 
     Integer-encoded and compressed strings are decoded into `space`.
@@ -129,84 +149,121 @@ cdef bint read_rdb_string(const unsigned char **at, const unsigned char *end, Bu
     return lzf_decompress_into(&here, at[0], space.at, 0, size) == size and here == at[0]
 
 
-cdef int write_small_value(Store store, EntryRef *entry_ref, Slice key, Slice text,
-                           Collection collection, int64_t expire_at_ms, Buffer *space) except -1:
-    """Store `collection`, which is packed in `space` if possible, or `text` if that is None."""
-    space.size = 0
+cdef void free_rdb_scratch(RdbScratch *scratch) noexcept:
+    free(scratch.key.at)
+    free(scratch.text.at)
+    free(scratch.field_value.at)
+    free(scratch.packed.at)
+
+
+cdef inline bint read_key_header(const unsigned char **at, const unsigned char *end,
+                                 RdbScratch *scratch, RdbKeyHeader *header) except -1:
+    """Read up to the next value. Return False if the input is incomplete, unusual or not a key.
+
+    The input must not be empty. An opcode is only consumed if more input follows its operand, and
+    otherwise fails the test for the type.
+    """
+    cdef const unsigned char *here = at[0]
+    header.expire_at_ms = NO_EXPIRY
+    header.idle_s = -1
+    header.frequency = -1
+    if here[0] == OPCODE_EXPIRETIME_MS and end - here > 9:
+        memcpy(&header.expire_at_ms, here + 1, 8)
+        here += 9
+    if here[0] == OPCODE_IDLE and end - here > 6:
+        here += 1
+        header.idle_s = read_length(&here, end)
+    elif here[0] == OPCODE_FREQ and end - here > 2:
+        header.frequency = here[1]
+        here += 2
+    header.type_number = here[0]
+    at[0] = here + 1
+    return (header.type_number <= TYPE_SET_LISTPACK
+            and read_rdb_string(at, end, &scratch.key, &header.key))
+
+
+cdef int write_small_value(
+        Store store, EntryRef *entry_ref, Slice key, Slice text, Collection collection,
+        int64_t expire_at_ms, RdbScratch *scratch) except -1:
+    """Store `collection`, in packed form if possible, or the string `text` if that is None."""
+    cdef Buffer *packed = &scratch.packed
     if collection is None:
-        return store.write(entry_ref, key.at, key.size, text.at, text.size, expire_at_ms, 0)
-    if collection.pack(space):
         return store.write(
-            entry_ref, key.at, key.size, space.at, space.size, expire_at_ms, collection.kind())
+            entry_ref, key.at, key.size, text.at, text.size, expire_at_ms, PLAIN_STRING)
+    packed.size = 0
+    if collection.pack(packed):
+        return store.write(
+            entry_ref, key.at, key.size, packed.at, packed.size, expire_at_ms, collection.kind())
     return store.write_object(entry_ref, copy_to_bytes(&key), collection, expire_at_ms)
+
+
+cdef int report_loaded_key(RdbKeyHeader *header, Slice text, list strings, list others) except -1:
+    """Append a key to one of the lists of `Store.load_rdb_keys`, unless that list is None."""
+    cdef bint is_plain = header.type_number == TYPE_STRING and header.expire_at_ms == NO_EXPIRY
+    if strings is not None and is_plain:
+        strings.append(copy_to_bytes(&header.key))
+        strings.append(copy_to_bytes(&text))
+    elif others is not None:
+        key = copy_to_bytes(&header.key)
+        others.append((key, max(header.expire_at_ms, 0), header.type_number, copy_to_bytes(&text)))
+    return 0
+
+
+cdef inline const unsigned char *load_small_key(
+        Store store, const unsigned char *at, const unsigned char *end, int64_t oldest_ms,
+        int only_slot, list strings, list others, RdbScratch *scratch) except? NULL:
+    """Load the key at `at` and return its end, or return NULL to leave the key to Python."""
+    cdef RdbKeyHeader header
+    cdef EntryRef entry_ref
+    cdef Collection collection = None
+    # The value of a string, or the RDB encoding of a collection.
+    cdef Slice text
+    if not read_key_header(&at, end, scratch, &header):
+        return NULL
+    if header.expire_at_ms != NO_EXPIRY and header.expire_at_ms < oldest_ms:
+        return NULL
+    if header.type_number == TYPE_STRING:
+        if not read_rdb_string(&at, end, &scratch.text, &text) or text.size > STRING_MAX:
+            return NULL
+    else:
+        text.at = <const char *>at
+        collection = read_small_collection(
+            header.type_number, &at, end, store.encoding_limits, scratch)
+        if collection is None:
+            return NULL
+        text.size = <const char *>at - text.at
+    entry_ref = store.find(header.key.at, header.key.size)
+    if entry_ref.entry != NULL or (only_slot >= 0 and <int>entry_ref.slot != only_slot):
+        return NULL
+    if strings is not None or others is not None:
+        report_loaded_key(&header, text, strings, others)
+    write_small_value(store, &entry_ref, header.key, text, collection, header.expire_at_ms, scratch)
+    if header.idle_s >= 0 or header.frequency >= 0:
+        store.restore_access_stats(entry_ref.entry, header.idle_s, header.frequency)
+    return at
 
 
 cdef (size_t, size_t) load_small_keys(
         Store store, const unsigned char *data, size_t size, int64_t oldest_ms, int only_slot,
         list strings, list others) except *:
-    """Load strings and small collections, and return the number of bytes and keys read."""
+    """Implement `Store.load_rdb_keys`. Return the number of bytes and of keys that were read."""
     cdef const unsigned char *at = data
     cdef const unsigned char *end = data + size
-    cdef const unsigned char *here
-    cdef const unsigned char *body
-    cdef Buffer spaces[4]
-    cdef Collection collection
-    cdef int type_number, index
-    cdef Slice key, value
-    cdef EntryRef entry_ref
-    cdef int64_t expire_at_ms, idle_s, frequency
+    cdef const unsigned char *key_end
     cdef size_t count = 0
-    memset(spaces, 0, sizeof(spaces))
+    cdef RdbScratch scratch
+    memset(&scratch, 0, sizeof(scratch))
     try:
         while at < end:
-            here = at
-            expire_at_ms = NO_EXPIRY
-            idle_s = -1
-            frequency = -1
-            if here[0] == OPCODE_EXPIRETIME_MS and end - here > 9:
-                memcpy(&expire_at_ms, here + 1, 8)
-                here += 9
-            if here[0] == OPCODE_IDLE and end - here > 6:
-                here += 1
-                idle_s = read_length(&here, end)
-            elif here[0] == OPCODE_FREQ and end - here > 2:
-                frequency = here[1]
-                here += 2
-            type_number = here[0]
-            here += 1
-            if (type_number > TYPE_SET_LISTPACK
-                    or (expire_at_ms != NO_EXPIRY and expire_at_ms < oldest_ms)
-                    or not read_rdb_string(&here, end, &spaces[0], &key)):
+            key_end = load_small_key(
+                store, at, end, oldest_ms, only_slot, strings, others, &scratch)
+            if key_end == NULL:
                 break
-            collection = None
-            body = here
-            if type_number != TYPE_STRING:
-                collection = read_small_collection(
-                    type_number, &here, end, store.encoding_limits, &spaces[1])
-                if collection is None:
-                    break
-            elif not read_rdb_string(&here, end, &spaces[1], &value) or value.size > STRING_MAX:
-                break
-            entry_ref = store.find(key.at, key.size)
-            if entry_ref.entry != NULL or (only_slot >= 0 and <int>entry_ref.slot != only_slot):
-                break
-            if strings is not None and collection is None and expire_at_ms == NO_EXPIRY:
-                strings.append(copy_to_bytes(&key))
-                strings.append(copy_to_bytes(&value))
-            elif others is not None:
-                if collection is not None:
-                    value = Slice(<const char *>body, here - body)
-                others.append((copy_to_bytes(&key), max(expire_at_ms, 0), type_number,
-                               copy_to_bytes(&value)))
-            write_small_value(store, &entry_ref, key, value, collection, expire_at_ms, &spaces[3])
-            if idle_s >= 0 or frequency >= 0:
-                store.restore_access_stats(entry_ref.entry, idle_s, frequency)
+            at = key_end
             count += 1
-            at = here
         return at - data, count
     finally:
-        for index in range(4):
-            free(spaces[index].at)
+        free_rdb_scratch(&scratch)
 
 
 # --- writing --------------------------------------------------------------------------------------

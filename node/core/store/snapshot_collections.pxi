@@ -25,18 +25,18 @@ cdef enum:
 
 cdef Collection read_small_collection(
         int type_number, const unsigned char **at, const unsigned char *end, EncodingLimits limits,
-        Buffer *spaces):
-    """Read a non-empty collection, using the two buffers in `spaces`."""
+        RdbScratch *scratch):
+    """Read a non-empty collection."""
     cdef Slice body
     if type_number == TYPE_SET or type_number == TYPE_HASH:
-        return read_counted_members(type_number, at, end, limits, spaces)
+        return read_counted_members(type_number, at, end, limits, scratch)
     if type_number == TYPE_QUICKLIST:
         if read_length(at, end) != 1 or read_length(at, end) != QUICKLIST_NODE_LISTPACK:
             return None
     elif type_number not in (
             TYPE_INTSET, TYPE_HASH_LISTPACK, TYPE_ZSET_LISTPACK, TYPE_SET_LISTPACK):
         return None
-    if not read_rdb_string(at, end, spaces, &body) or body.size > SMALL_COLLECTION_BYTES:
+    if not read_rdb_string(at, end, &scratch.text, &body) or body.size > SMALL_COLLECTION_BYTES:
         return None
     if type_number == TYPE_INTSET:
         return set_from_intset(body, limits)
@@ -45,7 +45,7 @@ cdef Collection read_small_collection(
 
 cdef Collection read_counted_members(
         int type_number, const unsigned char **at, const unsigned char *end, EncodingLimits limits,
-        Buffer *spaces):
+        RdbScratch *scratch):
     cdef int64_t index
     cdef int64_t count = read_length(at, end)
     cdef Slice name, text
@@ -59,11 +59,11 @@ cdef Collection read_counted_members(
         if count > max(limits.set_max_intset_entries, limits.set_max_listpack_entries):
             value.encoding_id = HASHTABLE
     for index in range(count):
-        if not read_rdb_string(at, end, &spaces[0], &name):
+        if not read_rdb_string(at, end, &scratch.text, &name):
             return None
         if type_number == TYPE_SET:
             (<SetValue>value).insert(name)
-        elif read_rdb_string(at, end, &spaces[1], &text):
+        elif read_rdb_string(at, end, &scratch.field_value, &text):
             (<HashValue>value).set_field(name, text, keeps_ttl=False)
         if value.size != index + 1 or value.used_bytes > SMALL_COLLECTION_BYTES:
             return None
@@ -191,15 +191,14 @@ cdef Collection zset_from_elements(const char *at, int64_t count, EncodingLimits
 def decode_small_collection(bytes data not None, size_t end, EncodingLimits limits not None):
     cdef const unsigned char *start = <const unsigned char *>PyBytes_AS_STRING(data)
     cdef const unsigned char *at = start + 1
-    cdef Buffer spaces[2]
+    cdef RdbScratch scratch
     if not 0 < end <= <size_t>PyBytes_GET_SIZE(data):
         return None
-    memset(spaces, 0, sizeof(spaces))
+    memset(&scratch, 0, sizeof(scratch))
     try:
-        return read_small_collection(start[0], &at, start + end, limits, spaces)
+        return read_small_collection(start[0], &at, start + end, limits, &scratch)
     finally:
-        free(spaces[0].at)
-        free(spaces[1].at)
+        free_rdb_scratch(&scratch)
 
 
 # --- writing --------------------------------------------------------------------------------------
