@@ -8,8 +8,8 @@ cdef enum:
 
 cdef int write_with_codec(
         Store store, EntryRef *entry_ref, Slice key, Slice value, int64_t expire_at_ms,
-                          uint32_t kind) except -1:
-    """Like `Store.write`, but compress the value first if appropriate."""
+        uint32_t kind) except -1:
+    """Like `Store.write_stored_form`, but compress the value first if appropriate."""
     cdef Codec codec = store.codec
     cdef Entry *old = entry_ref.entry
     cdef bytes form, copy
@@ -30,8 +30,7 @@ cdef int write_with_codec(
     if old != NULL and is_raw(codec, old):
         codec.uncompressed_written_bytes = max(
             0, codec.uncompressed_written_bytes - <int64_t>value_size(old))
-    return store.write(
-        entry_ref, key.at, key.size, value.at, value.size, expire_at_ms, kind | ALREADY_ENCODED)
+    return store.write_stored_form(entry_ref, key, value, expire_at_ms, kind)
 
 
 cdef inline bint is_compressing(Store store, Entry *old) noexcept:
