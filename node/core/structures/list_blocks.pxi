@@ -39,6 +39,28 @@ cdef int64_t encode_list_element(Slice element) except -1:
     return ELEMENT.size
 
 
+cdef inline void move_within_block(
+        Block *block, ElementLocation *location, int64_t target_index) noexcept:
+    """Move to another element of the same block, starting from an end if that is nearer."""
+    cdef const char *text = block.text + block.start
+    cdef int64_t element_index = location.element_index
+    cdef int64_t offset = location.offset
+    if abs(target_index - element_index) > min(target_index, block.count - target_index):
+        element_index = 0
+        offset = 0
+        if target_index > block.count // 2:
+            element_index = block.count
+            offset = block.end - block.start
+    while element_index < target_index:
+        offset += element_size_at(text + offset)
+        element_index += 1
+    while element_index > target_index:
+        offset -= element_size_before(text + offset)
+        element_index -= 1
+    location.element_index = element_index
+    location.offset = offset
+
+
 cdef class Blocks(Collection):
     """A sequence of elements. Callers must ensure that indexes are within bounds."""
 
@@ -48,7 +70,8 @@ cdef class Blocks(Collection):
     cdef int64_t head, tail, row_capacity
     cdef readonly int64_t size
     cdef int64_t text_bytes
-    # The result of the last lookup, from which the next one can resume. `number` is -1 if unset.
+    # The result of the last lookup, from which the next one can resume. A method that moves
+    # elements or blocks must either update it, or set its `number` to -1 to discard it.
     cdef ElementLocation last
 
     def __cinit__(self, *args, **options):
@@ -291,47 +314,39 @@ cdef class Blocks(Collection):
     cdef ElementLocation *_find(self, int64_t index) noexcept:
         """Locate an element, starting from the last lookup or the nearer end of the list."""
         cdef ElementLocation *location = &self.last
-        cdef Block *block
-        cdef const char *text
-        cdef int64_t first = location.first
-        cdef int64_t element_index = location.element_index
-        cdef int64_t offset = location.offset
-        if location.number < 0 or abs(index - first - element_index) > min(
-                index, self.size - index):
-            location.number = self.head
-            first = 0
-            if self.size - index < index:
-                location.number = self.tail
-                first = self.size
-            element_index = -1
-        block = &self.blocks[location.number]
-        if not first <= index < first + block.count:
-            element_index = -1
-            while index < first:
-                block -= 1
-                first -= block.count
-            while index >= first + block.count:
-                first += block.count
-                block += 1
-            location.number = block - self.blocks
-        index -= first
-        if element_index < 0 or abs(index - element_index) > min(index, block.count - index):
-            element_index = 0
-            offset = 0
-            if index > block.count // 2:
-                element_index = block.count
-                offset = block.end - block.start
-        text = block.text + block.start
-        while element_index < index:
-            offset += element_size_at(text + offset)
-            element_index += 1
-        while element_index > index:
-            offset -= element_size_before(text + offset)
-            element_index -= 1
-        location.first = first
-        location.element_index = element_index
-        location.offset = offset
+        cdef int64_t distance = abs(index - location.first - location.element_index)
+        if location.number < 0 or distance > min(index, self.size - index):
+            self._move_to_nearer_end(location, index)
+        if not 0 <= index - location.first < self.blocks[location.number].count:
+            self._move_to_block(location, index)
+        move_within_block(&self.blocks[location.number], location, index - location.first)
         return location
+
+    cdef inline void _move_to_nearer_end(self, ElementLocation *location, int64_t index) noexcept:
+        """Move to the start of the first or the last block, whichever is nearer to an index."""
+        if index <= self.size - index:
+            location.number = self.head
+            location.first = 0
+        else:
+            location.number = self.tail - 1
+            location.first = self.size - self.blocks[self.tail - 1].count
+        location.element_index = 0
+        location.offset = 0
+
+    cdef inline void _move_to_block(self, ElementLocation *location, int64_t index) noexcept:
+        """Move to the start of the block that contains an index."""
+        cdef Block *block = &self.blocks[location.number]
+        cdef int64_t first = location.first
+        while index < first:
+            block -= 1
+            first -= block.count
+        while index >= first + block.count:
+            first += block.count
+            block += 1
+        location.number = block - self.blocks
+        location.first = first
+        location.element_index = 0
+        location.offset = 0
 
     @cython.final
     cdef inline char *_text_at(self, int64_t index) noexcept:
