@@ -1,9 +1,9 @@
 """The index of a large sorted set, which maps each member to its block.
 
 Each member is represented by a 64-bit word: the first 16 bits of its CRC32, 22 bits of a keyed
-hash, and its block number. The words are partitioned into small hash tables by CRC32, because ZSCAN
-uses that order in both cores. Within a table, the keyed hash determines the position, so clients
-can't craft members that are slow to look up.
+hash, and its block number plus one, so that no word is 0. The words are partitioned into small hash
+tables by CRC32, because ZSCAN uses that order in both cores. Within a table, the keyed hash
+determines the position, so clients can't craft members that are slow to look up.
 
 A full table is split without reading the members, and the directory of tables is doubled if
 necessary. No operation therefore has to move more than a few words.
@@ -44,6 +44,25 @@ cdef inline uint64_t word_for(Slice *text, uint64_t hash) noexcept:
     """Return a member's word without the block number. The keyed hash ends with its tag."""
     return (<uint64_t>(crc32_of(text) >> 16) << 48
             | (hash & (1 << CODE_BITS) - 1) << NUMBER_BITS)
+
+
+cdef inline uint64_t with_block_number(uint64_t member_word, uint32_t number) noexcept:
+    """Return the complete word of a member, given the result of `word_for`."""
+    return member_word | number + 1
+
+
+cdef inline uint32_t block_number_in(uint64_t index_word) noexcept:
+    return <uint32_t>(index_word & NUMBER_MASK) - 1
+
+
+cdef inline bint have_same_hashes(uint64_t index_word, uint64_t other) noexcept:
+    """Return whether two words are equal apart from their block numbers."""
+    return not (index_word ^ other) >> NUMBER_BITS
+
+
+cdef inline uint64_t crc_prefix_in(uint64_t index_word) noexcept:
+    """Return the first `PREFIX_BITS` bits of a member's CRC32."""
+    return index_word >> (64 - PREFIX_BITS)
 
 
 cdef inline uint64_t *words_in(MemberTable *table) noexcept:
@@ -114,6 +133,24 @@ cdef void remove_word(MemberTable *table, uint64_t index_word) noexcept:
             hole = position
     index_words[hole] = 0
     table.count -= 1
+
+
+cdef inline void add_to_index(MemberIndex *index, uint64_t member_word, uint32_t number) noexcept:
+    """Record a member's block. Its table must have room; see `reserve_index_word`."""
+    add_word(table_for(index, member_word), with_block_number(member_word, number))
+
+
+cdef inline void move_in_index(
+        MemberIndex *index, uint64_t member_word, uint32_t old, uint32_t new) noexcept:
+    """Record that a member has moved from block `old` to block `new`."""
+    cdef MemberTable *table = table_for(index, member_word)
+    cdef uint64_t *index_word = find_word(table, with_block_number(member_word, old))
+    index_word[0] = with_block_number(member_word, new)
+
+
+cdef inline void remove_from_index(
+        MemberIndex *index, uint64_t member_word, uint32_t number) noexcept:
+    remove_word(table_for(index, member_word), with_block_number(member_word, number))
 
 
 cdef void set_tables(

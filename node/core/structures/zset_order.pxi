@@ -1,6 +1,8 @@
 """Insertion, lookup and removal of sorted set members.
 
-A set with more than one block has an index that maps each member to its block.
+A set with more than one block has an index that maps each member to its block. Whatever adds a
+member to a block, moves it or removes it must therefore update the index too. An *edge* is a
+`Boundary`, which describes a position in the order by a score and a name.
 """
 
 cdef enum:
@@ -38,8 +40,8 @@ cdef class ScoreOrder(BlockList):
         index_words = words_in(directory_entry.table)
         position = home_in(directory_entry.capacity, index_word)
         while index_words[position]:
-            if not (index_words[position] ^ index_word) >> NUMBER_BITS:
-                number[0] = <uint32_t>(index_words[position] & NUMBER_MASK) - 1
+            if have_same_hashes(index_words[position], index_word):
+                number[0] = block_number_in(index_words[position])
                 index = index_in(self.blocks[number[0]].at, text, <unsigned char>hash)
                 if index >= 0:
                     return index
@@ -52,29 +54,25 @@ cdef class ScoreOrder(BlockList):
         cdef uint64_t index_word = 0
         cdef uint32_t number
         cdef int index = self._find(text, hash, &number)
-        cdef Boundary edge
+        cdef Boundary edge = Boundary(score=score, text=text, is_after=False, ignores_scores=False)
         cdef MemberLocation location
-        cdef Slice kept = text[0]
-        edge.score = score
-        edge.text = text
-        edge.is_after = False
-        edge.ignores_scores = False
+        cdef Slice long_string
         if index >= 0:
             if score == score_in(self.blocks[number].at, index):
                 return MEMBER_UNCHANGED
             return self._change_score(&edge, hash, number, index)
-        self._make_gap(&edge, min(text.size, sizeof(Slice) if text.size > SHORT_MAX else SHORT_MAX),
-                   &location)
+        # Allocate everything first, so that a failure leaves the members as they were.
+        self._make_gap(&edge, text.size if text.size <= SHORT_MAX else sizeof(Slice), &location)
         if self.group_count:
             index_word = word_for(text, hash)
             reserve_index_word(&self.index, index_word, self.size, &self.used_bytes)
         if text.size <= SHORT_MAX:
-            self._insert(&location, score, hash, text.at, text.size, 0)
+            self._insert(&location, score, hash, text.at, text.size, flag=0)
         else:
-            kept.at = self._copy_long_string(text.at, text.size)
-            self._insert(&location, score, hash, <char *>&kept, sizeof(Slice), IS_LONG)
+            long_string = Slice(self._copy_long_string(text.at, text.size), text.size)
+            self._insert(&location, score, hash, <char *>&long_string, sizeof(Slice), IS_LONG)
         if self.group_count:
-            add_word(table_for(&self.index, index_word), index_word | location.number + 1)
+            add_to_index(&self.index, index_word, location.number)
         return MEMBER_ADDED
 
     cdef int _build(self, ScoredMember *members, int64_t count) except -1:
@@ -105,16 +103,15 @@ cdef class ScoreOrder(BlockList):
             for index in range(start, start + size):
                 index_word = word_for(&members[index].text, members[index].hash)
                 reserve_index_word(&self.index, index_word, self.size, &self.used_bytes)
-                add_word(table_for(&self.index, index_word), index_word | number + 1)
+                add_to_index(&self.index, index_word, number)
             start += size
         return 0
 
     cdef int _change_score(
             self, Boundary *edge, uint64_t hash, uint32_t number, int index) except -1:
-        """Move a member to the position and score given by `edge`."""
+        """Move the member at `index` in block `number` to the position and score of `edge`."""
         cdef MemberLocation location = self._seek(edge)
         cdef char *block
-        cdef uint64_t index_word
         cdef int start, size
         if location.number == number:
             self._copy_if_borrowed()
@@ -128,9 +125,8 @@ cdef class ScoreOrder(BlockList):
         self._make_gap(edge, size, &location)
         self._insert(&location, edge.score, hash, texts_in(block) + start, size,
                      end_offset_at(block, index) & IS_LONG)
-        index_word = word_for(edge.text, hash)
-        find_word(table_for(&self.index, index_word), index_word | number
-            + 1)[0] = index_word | location.number + 1
+        move_in_index(&self.index, word_for(edge.text, hash), number, location.number)
+        # The insertion may have moved the old block within its group, so find it by the old score.
         edge.score = score_in(block, index)
         location = self._locate(edge, index)
         self._erase(&location, 1)
@@ -148,9 +144,8 @@ cdef class ScoreOrder(BlockList):
     cdef void _insert(self, MemberLocation *location, double score, uint64_t hash, const char *text,
                       int size, int flag) noexcept:
         """Insert a member where `_make_gap` has made room."""
-        insert_member(
-            self.blocks[location.number].at, location.index, score, <unsigned char>hash, text,
-                      size, flag)
+        cdef char *block = self.blocks[location.number].at
+        insert_member(block, location.index, score, <unsigned char>hash, text, size, flag)
         self.size += 1
         if self.group_count:
             self.groups[location.group].total += 1
@@ -187,72 +182,67 @@ cdef class ScoreOrder(BlockList):
         group.numbers[0] = 0
         group.min_scores[0] = score_in(blocks[0].at, 0)
         for index in range(self.size):
-            self._update_index(0, index, 0, 1)
+            add_to_index(&self.index, self._word_at(0, index), 0)
         return 0
 
     cdef int64_t _multi_block_overhead(self) noexcept:
         """Return the memory allocated by `_convert_to_multi_block`, excluding the index."""
         return (allocation_size(self.block_capacity * sizeof(RankedBlock))
-            + allocation_size(sizeof(BlockGroup))
+                + allocation_size(sizeof(BlockGroup))
                 + allocation_size(self.group_capacity * sizeof(BlockGroup *)))
 
-    cdef void _update_index(self, uint32_t number, int index, uint32_t old, uint32_t new) noexcept:
-        """Change a member's block number in the index. An `old` of 0 adds it; a `new` of 0 removes
-        it.
-        """
+    cdef inline uint64_t _word_at(self, uint32_t number, int index) noexcept:
+        """Return `word_for` of the member at `index` in block `number`."""
         cdef Slice text = text_in(self.blocks[number].at, index)
-        cdef uint64_t index_word = word_for(&text, member_hash(&text))
-        cdef MemberTable *table = table_for(&self.index, index_word)
-        if not old:
-            add_word(table, index_word | new)
-        elif new:
-            find_word(table, index_word | old)[0] = index_word | new
-        else:
-            remove_word(table, index_word | old)
+        return word_for(&text, member_hash(&text))
 
     cdef int _split(self, MemberLocation *location) except -1:
-        """Split a full block before a member is inserted at `location`."""
-        cdef uint32_t number
+        """Split the full block at `location`, which is invalid afterward.
+
+        At either end of the set, only one member is split off, so that ascending or descending
+        inserts leave full blocks behind.
+        """
         cdef int count = member_count_of(self.blocks[location.number].at)
-        cdef int start = count // 2
-        cdef int stop = count
-        cdef int index
-        cdef int after = 1
-        cdef const char *block
+        cdef bint is_in_last_block
         if not self.group_count:
             self._copy_if_borrowed()
             self._convert_to_multi_block()
-        if (location.index == count and location.group == self.group_count - 1
-                and location.slot == self.groups[location.group].count - 1):
-            # Split unevenly so that ascending or descending inserts leave full blocks behind.
-            start = count - 1
-        elif location.index == 0:
-            start = 0
-            stop = 1
-            after = 0
+        is_in_last_block = (location.group == self.group_count - 1
+                            and location.slot == self.groups[location.group].count - 1)
+        if is_in_last_block and location.index == count:
+            return self._move_to_new_block(location, start=count - 1, stop=count)
+        if location.index == 0:
+            return self._move_to_new_block(location, start=0, stop=1)
+        return self._move_to_new_block(location, start=count // 2, stop=count)
+
+    cdef int _move_to_new_block(self, MemberLocation *location, int start, int stop) except -1:
+        """Move the first or last members of the block at `location` to a new block next to it."""
+        cdef uint32_t old = location.number
+        cdef uint32_t new
+        cdef char *block = self.blocks[old].at
+        cdef size_t text_bytes = string_offset_in(block, stop) - string_offset_in(block, start)
+        cdef BlockGroup *group
+        cdef int index
         self._make_slot(location)
-        number = self._new_number()
-        block = self.blocks[location.number].at
+        new = self._new_number()
         try:
-            self._fill(number, block, start, stop, stop - start,
-                       string_offset_in(block, stop) - string_offset_in(block, start))
+            self._fill(new, block, start, stop, stop - start, text_bytes)
         except MemoryError:
-            self._free_number(number)
+            self._free_number(new)
             raise
         for index in range(stop - start):
-            self._update_index(number, index, location.number + 1, number + 1)
-        remove_members(self.blocks[location.number].at, start, stop)
-        self._add_slot(self.groups[location.group], location.slot + after, number)
-        location.slot += 1 - after
-        self.groups[location.group].sizes[location.slot] = count - (stop - start)
+            move_in_index(&self.index, self._word_at(new, index), old, new)
+        remove_members(block, start, stop)
+        group = self.groups[location.group]
+        group.sizes[location.slot] = member_count_of(block)
         self._update_min_score(location)
-        self._shrink_block(location.number)
+        self._add_slot(group, location.slot if start == 0 else location.slot + 1, new)
+        self._shrink_block(old)
         return 0
 
     cdef bint _remove_member(self, Slice *text) except -1:
         """Remove a member and return whether it existed."""
         cdef uint64_t hash = member_hash(text)
-        cdef uint64_t index_word
         cdef Boundary edge
         cdef MemberLocation location
         location.group = 0
@@ -262,12 +252,9 @@ cdef class ScoreOrder(BlockList):
             return False
         self._copy_if_borrowed()
         if self.group_count:
-            index_word = word_for(text, hash)
-            remove_word(table_for(&self.index, index_word), index_word | location.number + 1)
-            edge.score = self._score(&location)
-            edge.text = text
-            edge.is_after = False
-            edge.ignores_scores = False
+            remove_from_index(&self.index, word_for(text, hash), location.number)
+            edge = Boundary(
+                score=self._score(&location), text=text, is_after=False, ignores_scores=False)
             location = self._locate(&edge, location.index)
         if self.long_string_count:
             self._free_texts(self.blocks[location.number].at, location.index, location.index + 1)
@@ -286,7 +273,8 @@ cdef class ScoreOrder(BlockList):
                 stop - start, member_count_of(self.blocks[location.number].at) - location.index)
             if self.group_count:
                 for index in range(location.index, location.index + count):
-                    self._update_index(location.number, index, location.number + 1, 0)
+                    remove_from_index(
+                        &self.index, self._word_at(location.number, index), location.number)
             if self.long_string_count:
                 self._free_texts(
                     self.blocks[location.number].at, location.index, location.index + count)
@@ -345,7 +333,7 @@ cdef class ScoreOrder(BlockList):
         except MemoryError:
             return
         for index in range(added):
-            self._update_index(other, index, other + 1, number + 1)
+            move_in_index(&self.index, self._word_at(other, index), other, number)
         append_members(self.blocks[number].at, more, 0, added)
         group.sizes[slot] += added
         self._drop_slot(group_index, slot + 1)
