@@ -145,6 +145,46 @@ cdef int add_stream_id(Buffer *buffer, StreamId entry_id) except -1:
     return add_bulk(buffer, text + 48 - size, size)
 
 
+# --- writing --------------------------------------------------------------------------------------
+
+
+cdef inline int encode_field_names(Buffer *text, const Slice *args, int count) except -1:
+    """Append the start of a node: the number of fields, their names, and a zero."""
+    cdef int index
+    add_integer(text, count // 2)
+    for index in range(0, count, 2):
+        add_element(text, args[index].at, args[index].size)
+    return add_integer(text, 0)
+
+
+cdef inline int encode_stream_entry(Buffer *text, StreamId entry_id, StreamId node_id,
+                                    const Slice *args, int count, bint has_same_fields) except -1:
+    """Append an entry for the node with the given ID, and return its number of elements."""
+    cdef int index
+    # As in `elements_of`, this excludes the last element, which stores it.
+    cdef int element_count = count // 2 + 3 if has_same_fields else count + 4
+    add_integer(text, SAME_FIELDS if has_same_fields else 0)
+    add_integer(text, <int64_t>(<uint64_t>(entry_id >> 64) - <uint64_t>(node_id >> 64)))
+    add_integer(text, <int64_t>(<uint64_t>entry_id - <uint64_t>node_id))
+    if has_same_fields:
+        for index in range(1, count, 2):
+            add_element(text, args[index].at, args[index].size)
+    else:
+        add_integer(text, count // 2)
+        for index in range(count):
+            add_element(text, args[index].at, args[index].size)
+    add_integer(text, element_count)
+    return element_count + 1
+
+
+cdef inline void append_to_stream_node(IdBlock *node, Buffer *text, int element_count) noexcept:
+    """Append encoded elements that contain one entry. The node must have room for them."""
+    memcpy(node.at + node.size, text.at, text.size)
+    node.size += <uint32_t>text.size
+    node.elements += element_count
+    node.count += 1
+
+
 # --- size and validation --------------------------------------------------------------------------
 
 
