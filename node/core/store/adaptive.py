@@ -4,9 +4,12 @@ The node measures how often keys with a given use count and age are requested ag
 key with the fewest expected hits per byte and unit of time.
 
 * The clock counts bytes, not seconds. Replacing the entire cache takes 1,024 ticks.
+* A key's *identity* is a 63-bit hash of its name and its database.
 * A key's *stamp* has 24 bits: the tick of its last use, followed by its use count.
-* A *ghost* is a 32-bit record of a removed key: 12 bits of its hash, plus its stamp without the
-  lowest four bits of the tick. Without ghosts, there would be no statistics for old keys.
+* A *ghost* is a 32-bit record of a removed key: a *fingerprint* of 12 bits, plus its stamp without
+  the lowest four bits of the tick. Without ghosts, there would be no statistics for old keys. They
+  are stored in a hash table with buckets of eight, in which 0 marks a free position.
+* Statistics are kept in *cells*, with a row for each use count and a column for each age group.
 * The keys sampled for eviction also serve as a *census*, which estimates how many keys with each
   count and age have been waiting for a request. Dividing the hits by this *exposure* gives the
   request rate.
@@ -18,7 +21,9 @@ from .numbers import NumberArray
 
 __all__ = ["AdaptivePolicy"]
 
-_USE_COUNT_LEVELS: Final = 16
+_USE_COUNT_BITS: Final = 4
+_USE_COUNT_LEVELS: Final = 1 << _USE_COUNT_BITS
+_USE_COUNT_MASK: Final = _USE_COUNT_LEVELS - 1
 #: Ages fall into two groups for each power of two: 0, 1, 2, 3, 4-5, 6-7, 8-11, 12-15, 16-23 ...
 _AGE_GROUP_COUNT: Final = 38
 #: Keys younger than this are evicted last, and requests this close together count as one.
@@ -35,6 +40,8 @@ _EVICTIONS_PER_RANK_UPDATE: Final = 256
 #: The weight of the prior estimate, as a number of hits.
 _PRIOR_WEIGHT_IN_HITS: Final = 8
 _GHOSTS_PER_BUCKET: Final = 8
+_GHOST_BUCKET_BYTES: Final = 4 * _GHOSTS_PER_BUCKET
+_GHOST_FINGERPRINT_SHIFT: Final = 20
 _MAX_RANK: Final = 1 << 62
 
 
@@ -96,81 +103,84 @@ class AdaptivePolicy:
     # --- stamps ----------------------------------------------------------------------------------
 
     def _age_of(self, stamp: int) -> int:
-        return (self.current_tick_stamp >> 4) - (stamp >> 4) & _TICK_MASK
+        tick: int = self.current_tick_stamp >> _USE_COUNT_BITS
+        return (tick - (stamp >> _USE_COUNT_BITS)) & _TICK_MASK
 
     def _stats_cell_index(self, stamp: int, age: int) -> int:
         """Return the table index for a stamp's use count and the given age."""
-        row: int = (stamp & 15) * _AGE_GROUP_COUNT
+        row: int = (stamp & _USE_COUNT_MASK) * _AGE_GROUP_COUNT
         if age < _AGE_TABLE_SIZE:
             return row + self._group_by_age.uint32s[age]
-        return row + (
-            self._group_by_age.uint32s[age >> 8] + 16
-            if age < _OLD_AGE_TICKS
-            else _AGE_GROUP_COUNT - 1
-        )
+        if age < _OLD_AGE_TICKS:
+            # Dividing the age by 2**8 lowers its group by 16.
+            return row + self._group_by_age.uint32s[age >> 8] + 16
+        return row + _AGE_GROUP_COUNT - 1
 
     def _advance_clock_by_bytes(self, size_bytes: int) -> None:
         whole: int
         self.clock_ticks += size_bytes * self.ticks_per_byte
         whole = int(self.clock_ticks)
-        self.current_tick_stamp = (whole & _TICK_MASK) << 4
+        self.current_tick_stamp = (whole & _TICK_MASK) << _USE_COUNT_BITS
 
     def use_count_of(self, stamp: int) -> int:
         """Return the use count for OBJECT FREQ.
 
         A key in constant use stays young and its count never increases, so report at least 1.
         """
-        count: int = stamp & 15
+        count: int = stamp & _USE_COUNT_MASK
         return 1 if count == 0 and self._age_of(stamp) < _YOUNG_AGE_TICKS else count
 
     def stamp_after_use(self, stamp: int, can_be_evicted: bool) -> int:
         """Record a request for a key and return its new stamp."""
         age: int = self._age_of(stamp)
+        count: int = stamp & _USE_COUNT_MASK
         if age < _YOUNG_AGE_TICKS:
-            return self.current_tick_stamp | stamp & 15
+            return self.current_tick_stamp | count
         if (
             can_be_evicted
             and self.clock_ticks - self._last_eviction_tick < _HIT_COUNTING_WINDOW_TICKS
         ):
             self._hits_by_cell.floats[self._stats_cell_index(stamp, age)] += 1
-        return self.current_tick_stamp | min((stamp & 15) + 1, _USE_COUNT_LEVELS - 1)
+        return self.current_tick_stamp | min(count + 1, _USE_COUNT_LEVELS - 1)
 
     def stamp_for_new_key(self, identity: int, size_bytes: int) -> int:
         """Return the stamp for a new key, which inherits the use count of its ghost."""
         index: int = self._find_ghost(identity)
         count: int = 0
         if index >= 0:
-            count = self._ghosts.uint32s[index] & 15
+            count = self._ghosts.uint32s[index] & _USE_COUNT_MASK
             self._ghosts.uint32s[index] = 0
         self._advance_clock_by_bytes(size_bytes)
         return self.current_tick_stamp | count
 
     def stamp_for_loaded_key(self, count: int) -> int:
         """Return the stamp for a key of unknown age, loaded from a file or another node."""
-        return ((self.current_tick_stamp >> 4) - _YOUNG_AGE_TICKS & _TICK_MASK) << 4 | max(
-            0, min(count, _USE_COUNT_LEVELS - 1)
-        )
+        tick: int = ((self.current_tick_stamp >> _USE_COUNT_BITS) - _YOUNG_AGE_TICKS) & _TICK_MASK
+        return tick << _USE_COUNT_BITS | max(0, min(count, _USE_COUNT_LEVELS - 1))
 
     # --- ghosts ----------------------------------------------------------------------------------
 
     def resize_ghost_table(self, size_bytes: int) -> None:
         """Replace the ghost table with an empty one if its size is off by more than 2x."""
-        rows: int = size_bytes // (4 * _GHOSTS_PER_BUCKET)
-        if rows > 2 * self._ghost_bucket_count or 2 * rows < self._ghost_bucket_count:
-            self._ghosts = NumberArray(rows * 4 * _GHOSTS_PER_BUCKET)
-            self._ghost_bucket_count = rows
-            self.ghost_table_bytes = rows * 4 * _GHOSTS_PER_BUCKET
+        count: int = size_bytes // _GHOST_BUCKET_BYTES
+        if count > 2 * self._ghost_bucket_count or 2 * count < self._ghost_bucket_count:
+            self._ghosts = NumberArray(count * _GHOST_BUCKET_BYTES)
+            self._ghost_bucket_count = count
+            self.ghost_table_bytes = count * _GHOST_BUCKET_BYTES
 
     def _ghost_bucket_of(self, identity: int) -> int:
+        """Return the index of the first ghost in a key's bucket."""
         return ((identity >> 32) * self._ghost_bucket_count >> 31) * _GHOSTS_PER_BUCKET
 
     def _find_ghost(self, identity: int) -> int:
         """Return the index of a key's ghost, or -1 if it has none."""
-        row: int = self._ghost_bucket_of(identity)
-        mark: int = (identity & 0xFFFFFF) % 4095 + 1
+        start: int = self._ghost_bucket_of(identity)
+        fingerprint: int = _ghost_fingerprint_of(identity)
         index: int
-        for index in range(row, row + _GHOSTS_PER_BUCKET if self._ghost_bucket_count else 0):
-            if self._ghosts.uint32s[index] >> 20 == mark:
+        if not self._ghost_bucket_count:
+            return -1
+        for index in range(start, start + _GHOSTS_PER_BUCKET):
+            if self._ghosts.uint32s[index] >> _GHOST_FINGERPRINT_SHIFT == fingerprint:
                 return index
         return -1
 
@@ -178,49 +188,56 @@ class AdaptivePolicy:
         """Record a cache miss as a use of the key's ghost, if it has one."""
         index: int = self._find_ghost(identity)
         ghost: int
+        stamp: int
         if index >= 0:
             ghost = self._ghosts.uint32s[index]
             stamp = self.stamp_after_use(_stamp_of_ghost(ghost), can_be_evicted=True)
-            self._ghosts.uint32s[index] = _pack_ghost_entry(ghost >> 20, stamp)
+            self._ghosts.uint32s[index] = _pack_ghost(ghost >> _GHOST_FINGERPRINT_SHIFT, stamp)
 
     def on_removal(self, identity: int, stamp: int, evicted_bytes: int) -> None:
-        """Create a ghost for a removed key. `evicted_bytes` is 0 unless it was evicted.
-
-        The new ghost replaces the one with the fewest expected hits in its row. After an eviction,
-        that row also counts as a sample for the census.
-        """
-        row: int = self._ghost_bucket_of(identity)
-        worst: int = row
-        lowest: float = _MAX_RANK
-        weight: float = 0
+        """Create a ghost for a removed key. `evicted_bytes` is 0 unless it was evicted."""
+        census_weight: float = 0
         index: int
-        ghost: int
-        age: int
-        worth: float
         if evicted_bytes:
-            weight = self.ticks_since(self._last_eviction_tick) * self._ghost_bucket_count
-        for index in range(row, row + _GHOSTS_PER_BUCKET if self._ghost_bucket_count else 0):
-            ghost = _stamp_of_ghost(self._ghosts.uint32s[index])
-            age = self._age_of(ghost)
-            if not self._ghosts.uint32s[index] or age >= _OLD_AGE_TICKS:
-                worth = 0
-            elif age < _YOUNG_AGE_TICKS:
-                worth = 1
-            else:
-                worth = self._record_sampled_key(ghost, age, weight)
-            if worth < lowest:
-                lowest = worth
-                worst = index
+            # The key's bucket is a random sample of the ghosts, so it stands for all buckets.
+            census_weight = self.ticks_since(self._last_eviction_tick) * self._ghost_bucket_count
         if self._ghost_bucket_count:
-            self._ghosts.uint32s[worst] = _pack_ghost_entry((identity & 0xFFFFFF) % 4095 + 1, stamp)
+            index = self._least_valuable_ghost(self._ghost_bucket_of(identity), census_weight)
+            self._ghosts.uint32s[index] = _pack_ghost(_ghost_fingerprint_of(identity), stamp)
         if evicted_bytes:
-            self._last_eviction_tick = self.clock_ticks
-            self._evictions_since_ranking += 1
-            self.has_evicted = True
-            self._advance_clock_by_bytes(evicted_bytes)
-            is_due = self.clock_ticks - self._last_rank_update_tick >= _HIT_COUNTING_WINDOW_TICKS
-            if is_due and self._evictions_since_ranking >= _EVICTIONS_PER_RANK_UPDATE:
-                self._recompute_ranks()
+            self._record_eviction(evicted_bytes)
+
+    def _least_valuable_ghost(self, start: int, census_weight: float) -> int:
+        """Count a bucket in the census, and return its index with the fewest expected hits."""
+        worst_index: int = start
+        lowest_hit_rate: float = _MAX_RANK
+        index: int
+        stamp: int
+        age: int
+        hit_rate: float
+        for index in range(start, start + _GHOSTS_PER_BUCKET):
+            stamp = _stamp_of_ghost(self._ghosts.uint32s[index])
+            age = self._age_of(stamp)
+            if not self._ghosts.uint32s[index] or age >= _OLD_AGE_TICKS:
+                hit_rate = 0
+            elif age < _YOUNG_AGE_TICKS:
+                hit_rate = 1
+            else:
+                hit_rate = self._record_sampled_key(stamp, age, census_weight)
+            if hit_rate < lowest_hit_rate:
+                lowest_hit_rate = hit_rate
+                worst_index = index
+        return worst_index
+
+    def _record_eviction(self, size_bytes: int) -> None:
+        """Advance the clock, and recompute the ranks if enough has happened since the last time."""
+        self._last_eviction_tick = self.clock_ticks
+        self._evictions_since_ranking += 1
+        self.has_evicted = True
+        self._advance_clock_by_bytes(size_bytes)
+        is_due = self.clock_ticks - self._last_rank_update_tick >= _HIT_COUNTING_WINDOW_TICKS
+        if is_due and self._evictions_since_ranking >= _EVICTIONS_PER_RANK_UPDATE:
+            self._recompute_ranks()
 
     # --- ranking ----------------------------------------------------------------------------------
 
@@ -257,6 +274,7 @@ class AdaptivePolicy:
     # --- learning --------------------------------------------------------------------------------
 
     def _recompute_ranks(self) -> None:
+        """Recompute the expected hit rates of all cells, and let the statistics decay."""
         average_rates: NumberArray = NumberArray(8 * _AGE_GROUP_COUNT)
         group: int
         cell: int
@@ -288,38 +306,48 @@ class AdaptivePolicy:
 
         This is the best average rate achievable by keeping a key until any later age.
         """
-        stays: NumberArray = NumberArray(8 * _AGE_GROUP_COUNT)
-        rates: NumberArray = NumberArray(8 * _AGE_GROUP_COUNT)
+        rates: NumberArray = self._request_rates(row, average_rates)
+        # The time that an average key spends in each age group without having been requested.
+        waiting_ticks: NumberArray = NumberArray(8 * _AGE_GROUP_COUNT)
+        unrequested_fraction: float = 1
         group: int
-        until: int
-        seen: float = _PRIOR_WEIGHT_IN_HITS
-        expected: float = _PRIOR_WEIGHT_IN_HITS
-        # The fraction of keys that haven't been requested yet.
-        left: float = 1
-        gained: float
-        stayed: float
-        best: float
-        for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
-            seen += self._hits_by_cell.floats[row + group]
-            expected += self._exposure_by_cell.floats[row + group] * average_rates.floats[group]
+        last_group: int
+        hits: float
+        ticks: float
+        best_rate: float
         for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
             width = _lowest_age_of_group(group + 1) - _lowest_age_of_group(group)
+            unrequested_fraction /= 1 + rates.floats[group] * width
+            waiting_ticks.floats[group] = unrequested_fraction * width
+        for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
+            hits = 0
+            ticks = 0
+            best_rate = 0
+            for last_group in range(group, _AGE_GROUP_COUNT):
+                hits += waiting_ticks.floats[last_group] * rates.floats[last_group]
+                ticks += waiting_ticks.floats[last_group]
+                best_rate = max(best_rate, hits / ticks)
+            self._expected_hit_rates.floats[row + group] = best_rate
+
+    def _request_rates(self, row: int, average_rates: NumberArray) -> NumberArray:
+        """Estimate how often a key of one use count is requested in each age group.
+
+        The prior is the average of all use counts, scaled by how popular this one has been.
+        """
+        rates: NumberArray = NumberArray(8 * _AGE_GROUP_COUNT)
+        actual_hits: float = _PRIOR_WEIGHT_IN_HITS
+        average_hits: float = _PRIOR_WEIGHT_IN_HITS
+        group: int
+        for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
+            actual_hits += self._hits_by_cell.floats[row + group]
+            average_hits += self._exposure_by_cell.floats[row + group] * average_rates.floats[group]
+        for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
             rates.floats[group] = _estimate_hit_rate(
                 self._hits_by_cell.floats[row + group],
                 self._exposure_by_cell.floats[row + group],
-                average_rates.floats[group] * seen / expected,
+                average_rates.floats[group] * actual_hits / average_hits,
             )
-            left /= 1 + rates.floats[group] * width
-            stays.floats[group] = left * width
-        for group in range(_FIRST_RANKED_AGE_GROUP, _AGE_GROUP_COUNT):
-            gained = 0
-            stayed = 0
-            best = 0
-            for until in range(group, _AGE_GROUP_COUNT):
-                gained += stays.floats[until] * rates.floats[until]
-                stayed += stays.floats[until]
-                best = max(best, gained / stayed)
-            self._expected_hit_rates.floats[row + group] = best
+        return rates
 
 
 def _estimate_hit_rate(hits: float, exposure: float, guess: float) -> float:
@@ -327,9 +355,16 @@ def _estimate_hit_rate(hits: float, exposure: float, guess: float) -> float:
     return (hits + _PRIOR_WEIGHT_IN_HITS) / (exposure + _PRIOR_WEIGHT_IN_HITS / guess)
 
 
-def _pack_ghost_entry(mark: int, stamp: int) -> int:
-    return mark << 20 | stamp >> 8 << 4 | stamp & 15
+def _ghost_fingerprint_of(identity: int) -> int:
+    """Return 12 bits that recognize a key within its bucket. The result is never 0."""
+    return (identity & 0xFFFFFF) % 4095 + 1
+
+
+def _pack_ghost(fingerprint: int, stamp: int) -> int:
+    """Return a ghost: the fingerprint, the upper 16 bits of the tick, and the use count."""
+    return fingerprint << _GHOST_FINGERPRINT_SHIFT | stamp >> 4 & 0xFFFF0 | stamp & _USE_COUNT_MASK
 
 
 def _stamp_of_ghost(ghost: int) -> int:
-    return (ghost & 0xFFFF0) << 4 | ghost & 15
+    """Return a ghost's stamp, whose tick is rounded down to a multiple of 16."""
+    return (ghost & 0xFFFF0) << 4 | ghost & _USE_COUNT_MASK
