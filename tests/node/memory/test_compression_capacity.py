@@ -328,8 +328,11 @@ def rules_for(kind: str) -> Iterator[tuple[Rule, bool]]:
 def node(kind: str, pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch) -> FilledNode:
     least_kilobytes = 640 if kind == "long string" else 0
     limit_bytes = max(pytestconfig.option.compressed_kilobytes, least_kilobytes) * 1024
-    for name in ("DICTIONARY_MEMORY_BYTES", "_SAMPLE_MIN_BYTES"):
-        monkeypatch.setattr(compression, name, min(getattr(compression, name), limit_bytes // 12))
+    for module, name in (
+        (compression, "DICTIONARY_MEMORY_BYTES"),
+        (dictionary_trials, "_SAMPLE_MIN_BYTES"),
+    ):
+        monkeypatch.setattr(module, name, min(getattr(module, name), limit_bytes // 12))
     content = train_dictionary_for(kind)
     monkeypatch.setattr(dictionary_trials, "train", lambda samples: content)
     return FilledNode(kind, limit_bytes)
