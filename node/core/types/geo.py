@@ -6,7 +6,7 @@ A search covers nine cells (see `geohash.py`) and collects members cell by cell.
 import math
 from collections.abc import Sequence
 from itertools import compress
-from operator import itemgetter
+from operator import attrgetter
 from typing import Final
 
 import attrs
@@ -28,7 +28,6 @@ from .zsets import ZSetValue
 _RADIANS_PER_DEGREE = math.pi / 180.0
 _HASH_LENGTH = 11
 _HASH_ALPHABET = b"0123456789bcdefghjkmnpqrstuvwxyz"
-_get_match_distance: Final = itemgetter(4)
 
 #: The shapes of search areas.
 CIRCLE: Final = 1
@@ -171,7 +170,7 @@ class Polygon:
         for start in range(0, len(members), size):
             part = slice(start, start + size)
             some = members_in_circle(members[part], scores[part], self.center, math.inf)
-            positions = [(longitude, latitude) for _, _, longitude, latitude, _ in some]
+            positions = [(each.longitude, each.latitude) for each in some]
             found += compress(some, self.edges.inside_flags(positions))
             if limit and len(found) >= limit:
                 return found[:limit]
@@ -257,7 +256,7 @@ class GeoSearch:
         found = area.members_inside(members, scores, self.limit if self.has_any_option else 0)
         if self.sort_direction or (self.limit and not self.has_any_option):
             # A limit without a sort order implies the nearest members.
-            found.sort(key=_get_match_distance, reverse=self.sort_direction < 0)
+            found.sort(key=attrgetter("meters"), reverse=self.sort_direction < 0)
         self._matches = found[: self.limit] if self.limit else found
 
     @property
@@ -267,11 +266,11 @@ class GeoSearch:
 
     def result_member(self, index: int) -> Slice:
         """Return the name of a result."""
-        return self._matches[index][0]
+        return self._matches[index].member
 
     def result_score(self, index: int) -> float:
         """Return the score of a result, which encodes its position."""
-        return self._matches[index][1]
+        return self._matches[index].score
 
     def geohash_as_integer(self, index: int) -> int:
         """Return the score of a result as an integer."""
@@ -279,4 +278,4 @@ class GeoSearch:
 
     def result_distance(self, index: int) -> float:
         """Return the distance of a result from the center, in the requested unit."""
-        return self._matches[index][4] / self.unit_meters
+        return self._matches[index].meters / self.unit_meters

@@ -2,13 +2,15 @@
 
 * A score interleaves 26 bits of longitude and 26 bits of latitude. Unlike standard geohashes, it
   uses the latitude range of Web Mercator.
+* A *cell* is the rectangle of all positions whose scores share a prefix. As in Redis, `steps` is
+  the number of bits per coordinate in that prefix.
 * Calculations use C double arithmetic in the same order as Redis, because that affects the last
   printed digit and which members at the edge of an area match. These functions return NaN or
   infinity wherever C does (in a search with an infinite radius), rather than raising an exception.
 """
 
 import math
-from typing import Final
+from typing import Final, NamedTuple
 
 import attrs
 
@@ -17,8 +19,6 @@ from ...values.numbers import parse_float
 from ..call.call import Slice
 from ..state import LATITUDE_MAXIMUM, LATITUDE_MINIMUM
 
-#: A search result: name, score, longitude, latitude, and distance from the center in meters.
-GeoMatch = tuple[bytes, float, float, float, float]
 LONGITUDE_MINIMUM = -180.0
 LONGITUDE_MAXIMUM = 180.0
 _EARTH_RADIUS_METERS = 6372797.560856
@@ -42,6 +42,26 @@ _NEIGHBOURS: Final = (
 )
 
 
+class GeoMatch(NamedTuple):
+    """A member within the area of a search."""
+
+    member: bytes
+    score: float
+    longitude: float
+    latitude: float
+    #: The distance from the center.
+    meters: float
+
+
+class _Bounds(NamedTuple):
+    """The edges of a cell or of an area, in degrees."""
+
+    west: float
+    east: float
+    south: float
+    north: float
+
+
 # --- single positions ----------------------------------------------------------------------------
 
 
@@ -57,10 +77,10 @@ def encode_position(
 
 def decode_position(score: float) -> tuple[float, float]:
     """Return the longitude and latitude that a score encodes. Any number is accepted."""
-    west, east, south, north = _cell_bounds(_Cell(_to_unsigned(score), _BITS_PER_COORDINATE_MAX))
+    bounds = _cell_bounds(_Cell(_to_unsigned(score), _BITS_PER_COORDINATE_MAX))
     return (
-        min(LONGITUDE_MAXIMUM, max(LONGITUDE_MINIMUM, (west + east) / 2)),
-        min(LATITUDE_MAXIMUM, max(LATITUDE_MINIMUM, (south + north) / 2)),
+        min(LONGITUDE_MAXIMUM, max(LONGITUDE_MINIMUM, (bounds.west + bounds.east) / 2)),
+        min(LATITUDE_MAXIMUM, max(LATITUDE_MINIMUM, (bounds.south + bounds.north) / 2)),
     )
 
 
@@ -120,7 +140,7 @@ def members_in_circle(
         longitude, latitude = decode_position(score)
         meters = distance_meters(*center, longitude, latitude)
         if not meters > radius_meters:
-            found.append((member, score, longitude, latitude, meters))
+            found.append(GeoMatch(member, score, longitude, latitude, meters))
             if len(found) == limit:
                 break
     return found
@@ -136,15 +156,16 @@ def members_in_box(
     """Return the members within a box, up to `limit` (0 for no limit)."""
     found: list[GeoMatch] = []
     width, height = sides_meters
+    center_longitude, center_latitude = center
     for member, score in zip(members, scores, strict=True):
         longitude, latitude = decode_position(score)
         if (
-            _latitude_distance_meters(latitude, center[1]) > height / 2
-            or distance_meters(longitude, latitude, center[0], latitude) > width / 2
+            _latitude_distance_meters(latitude, center_latitude) > height / 2
+            or distance_meters(longitude, latitude, center_longitude, latitude) > width / 2
         ):
             continue
         meters = distance_meters(*center, longitude, latitude)
-        found.append((member, score, longitude, latitude, meters))
+        found.append(GeoMatch(member, score, longitude, latitude, meters))
         if len(found) == limit:
             break
     return found
@@ -157,21 +178,17 @@ def score_ranges_covering(
 
     The order and the rules for skipping cells match Redis, as both affect unsorted replies.
     """
-    west, south, east, north = bounding_box(center, half_sides_meters)
-    steps = estimate_bits_per_coordinate(reach_meters, center[1])
-    cell = _cell_of(center, steps)
-    if steps > 1 and _is_cell_too_small(cell, west, south, east, north):
-        steps -= 1
-        cell = _cell_of(center, steps)
-    cell_west, cell_east, cell_south, cell_north = _cell_bounds(cell)
-    prune = steps >= 2
-    skipped_x = {-1: prune and cell_west < west, 1: prune and cell_east > east, 0: False}
-    skipped_y = {-1: prune and cell_south < south, 1: prune and cell_north > north, 0: False}
+    _, latitude = center
+    area = _bounding_box(center, half_sides_meters)
+    cell = _cell_of(center, estimate_bits_per_coordinate(reach_meters, latitude))
+    if cell.bits_per_coordinate > 1 and _is_cell_too_small(cell, area):
+        cell = _cell_of(center, cell.bits_per_coordinate - 1)
+    bounds = _cell_bounds(cell)
     ranges = [_score_range(cell)]
     # Cells can repeat for a very large area. Redis only skips consecutive duplicates.
     last: _Cell | None = None
     for x, y in _NEIGHBOURS:
-        if skipped_x[x] or skipped_y[y]:
+        if cell.bits_per_coordinate > 1 and _is_neighbor_outside(bounds, x, y, area):
             continue
         neighbour = cell.neighbor(x, y)
         if neighbour != last:
@@ -184,10 +201,17 @@ def score_ranges_covering(
     return ranges
 
 
-def bounding_box(
-    center: tuple[float, float], half_sides_meters: tuple[float, float]
-) -> tuple[float, float, float, float]:
-    """Return the bounding box of an area as (west, south, east, north), in degrees."""
+def _is_neighbor_outside(cell_bounds: _Bounds, x: int, y: int, area: _Bounds) -> bool:
+    """Return whether the area ends within a cell, in the direction of one of its neighbors."""
+    return (
+        (x < 0 and cell_bounds.west < area.west)
+        or (x > 0 and cell_bounds.east > area.east)
+        or (y < 0 and cell_bounds.south < area.south)
+        or (y > 0 and cell_bounds.north > area.north)
+    )
+
+
+def _bounding_box(center: tuple[float, float], half_sides_meters: tuple[float, float]) -> _Bounds:
     longitude, latitude = center
     half_width, half_height = half_sides_meters
     latitude_delta = half_height / _EARTH_RADIUS_METERS / _RADIANS_PER_DEGREE
@@ -199,11 +223,11 @@ def bounding_box(
         / _cosine(edge * _RADIANS_PER_DEGREE)
         / _RADIANS_PER_DEGREE
     )
-    return (
-        longitude - longitude_delta,
-        latitude - latitude_delta,
-        longitude + longitude_delta,
-        latitude + latitude_delta,
+    return _Bounds(
+        west=longitude - longitude_delta,
+        east=longitude + longitude_delta,
+        south=latitude - latitude_delta,
+        north=latitude + latitude_delta,
     )
 
 
@@ -226,13 +250,13 @@ def estimate_bits_per_coordinate(reach_meters: float, latitude: float) -> int:
 
 @attrs.frozen(slots=True)
 class _Cell:
-    """The positions whose geohash starts with `bits`, which has `steps` bits per coordinate."""
+    """The positions whose geohash starts with `bits`."""
 
     bits: int
     bits_per_coordinate: int
 
     def neighbor(self, x: int, y: int) -> _Cell:
-        """Return the cell `x` steps east and `y` steps north, wrapping around at the edges."""
+        """Return the cell `x` cells east and `y` cells north, wrapping around at the edges."""
         return _Cell(
             self._step_coordinate_bits(x, _EVEN_BITS << 1)
             | self._step_coordinate_bits(y, _EVEN_BITS),
@@ -255,13 +279,13 @@ def _cell_of(center: tuple[float, float], steps: int) -> _Cell:
     return _Cell(_encode(*center, steps, LATITUDE_MINIMUM, LATITUDE_MAXIMUM), steps)
 
 
-def _is_cell_too_small(cell: _Cell, west: float, south: float, east: float, north: float) -> bool:
+def _is_cell_too_small(cell: _Cell, area: _Bounds) -> bool:
     """Return whether the nine cells might not reach the edges of the bounding box."""
     return (
-        _cell_bounds(cell.neighbor(0, 1))[3] < north
-        or _cell_bounds(cell.neighbor(0, -1))[2] > south
-        or _cell_bounds(cell.neighbor(1, 0))[1] < east
-        or _cell_bounds(cell.neighbor(-1, 0))[0] > west
+        _cell_bounds(cell.neighbor(0, 1)).north < area.north
+        or _cell_bounds(cell.neighbor(0, -1)).south > area.south
+        or _cell_bounds(cell.neighbor(1, 0)).east < area.east
+        or _cell_bounds(cell.neighbor(-1, 0)).west > area.west
     )
 
 
@@ -286,18 +310,17 @@ def _encode(longitude: float, latitude: float, steps: int, south: float, north: 
     )
 
 
-def _cell_bounds(cell: _Cell) -> tuple[float, float, float, float]:
-    """Return the bounds of a cell as (west, east, south, north)."""
+def _cell_bounds(cell: _Cell) -> _Bounds:
     x, y = _deinterleave_bits(cell.bits >> 1), _deinterleave_bits(cell.bits)
     cells = 1 << cell.bits_per_coordinate
     width = LONGITUDE_MAXIMUM - LONGITUDE_MINIMUM
     height = LATITUDE_MAXIMUM - LATITUDE_MINIMUM
     # Redis adds the 1 in 32-bit arithmetic.
-    return (
-        LONGITUDE_MINIMUM + x / cells * width,
-        LONGITUDE_MINIMUM + (x + 1 & _UINT32_MASK) / cells * width,
-        LATITUDE_MINIMUM + y / cells * height,
-        LATITUDE_MINIMUM + (y + 1 & _UINT32_MASK) / cells * height,
+    return _Bounds(
+        west=LONGITUDE_MINIMUM + x / cells * width,
+        east=LONGITUDE_MINIMUM + (x + 1 & _UINT32_MASK) / cells * width,
+        south=LATITUDE_MINIMUM + y / cells * height,
+        north=LATITUDE_MINIMUM + (y + 1 & _UINT32_MASK) / cells * height,
     )
 
 
