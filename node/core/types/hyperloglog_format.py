@@ -10,8 +10,8 @@ registers.
 
 * Dense encoding: 6 bits per register, starting at the low bits of each byte, for a total of 12288
   bytes.
-* Sparse encoding: run-length encoded. `00nnnnnn` and `01nnnnnn nnnnnnnn` are n+1 zeros, and
-  `1vvvvvnn` is n+1 registers of value v+1.
+* Sparse encoding: run-length encoded. `00nnnnnn` and `01nnnnnn nnnnnnnn` (*XZERO*) are n+1 zeros,
+  and `1vvvvvnn` is n+1 registers of value v+1. The length of a run is also called its *span*.
 
 The implementation follows these rules:
 
@@ -24,9 +24,10 @@ The implementation follows these rules:
 
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import reduce
 from itertools import chain
+from typing import NamedTuple
 
 import attrs
 
@@ -273,16 +274,25 @@ def _sigma(x: float) -> float:
             return z
 
 
+class _Run(NamedTuple):
+    """The position of a run in a sparse value."""
+
+    offset: int
+    first_register: int
+
+
+_FIRST_RUN = _Run(HEADER_SIZE, 0)
+
+
 @attrs.define
 class _RegisterEditor:
     """Modifies the registers of a value in either encoding."""
 
     value: bytearray
     sparse_max_bytes: int
-    # The offset and first register of the run where the next search starts. This speeds up merges,
-    # which visit the registers in ascending order.
-    search_start_offset: int = HEADER_SIZE
-    search_start_register: int = 0
+    # The run before the one that was found last, which an edit never moves. Starting the next
+    # search there speeds up merges, which visit the registers in ascending order.
+    search_start: _Run = _FIRST_RUN
 
     def finish(self) -> bytes:
         self.value[_CACHE_STALE_BYTE_OFFSET] |= _CACHE_STALE_BIT
@@ -298,84 +308,63 @@ class _RegisterEditor:
         if count > _LARGEST_SPARSE_VALUE:
             return self._convert_to_dense_and_set(index, count)
         value = self.value
-        position, first, previous = self._find_run_of_register(index)
+        start = self.search_start
+        if start != _FIRST_RUN and index < start.first_register + _span_at(value, start.offset):
+            start = _FIRST_RUN  # Otherwise, the search wouldn't pass the previous run.
+        (position, first_register), previous = _find_run_and_previous(value, index, start)
+        self.search_start = previous
         run = value[position]
-        if run & 0x80:
-            if _decode_run_value(run) >= count:
-                return False
-            span = _RUN_LENGTH_BY_OPCODE[run]
-            sequence = _split_value_run(_decode_run_value(run), index - first, count, span)
+        span = _span_at(value, position)
+        before = index - first_register
+        if not run & 0x80:
+            sequence = _split_zero_run(before, count, span)
+        elif _decode_run_value(run) < count:
+            sequence = _split_value_run(_decode_run_value(run), before, count, span)
         else:
-            span = (
-                _xzero_run_length(value, position)
-                if _is_xzero_opcode(run)
-                else _RUN_LENGTH_BY_OPCODE[run]
-            )
-            sequence = _split_zero_run(index - first, count, span)
+            return False
         old_size = 2 if _is_xzero_opcode(run) else 1
         growth = len(sequence) - old_size
         if growth > 0 and len(value) + growth > self.sparse_max_bytes:
             return self._convert_to_dense_and_set(index, count)
         value[position : position + old_size] = sequence
-        _join_runs(value, previous)
+        _join_runs(value, previous.offset)
         return True
 
     def _convert_to_dense_and_set(self, index: int, count: int) -> bool:
         self.value = bytearray(to_dense(bytes(self.value)) or b"")
         return _increase_dense_register(self.value, index, count)
 
-    def _find_run_of_register(self, index: int) -> tuple[int, int, int]:
-        """Find a register's run.
 
-        Return its offset, its first register and the previous run's offset.
-        """
-        value = self.value
-        position = self.search_start_offset
-        first = self.search_start_register
-        if position > HEADER_SIZE:
-            run = value[position]
-            span = (
-                _xzero_run_length(value, position)
-                if _is_xzero_opcode(run)
-                else _RUN_LENGTH_BY_OPCODE[run]
-            )
-            if index < first + span:
-                # The previous run is unknown, so search from the start.
-                position = HEADER_SIZE
-                first = 0
-        previous = position
-        previous_first = first
-        for match in _SPARSE_OPCODES_PATTERN.finditer(value, position):
-            runs = match[0]
-            position = match.start()
-            if _is_xzero_opcode(runs[0]):
-                span = _xzero_run_length(runs, 0)
-                if index < first + span:
-                    break
-                previous = position
-                previous_first = first
-            else:
-                spans = runs.translate(_RUN_LENGTH_BY_OPCODE)
-                span = sum(spans)
-                if index < first + span:
-                    offset, skipped = _find_run_by_register_offset(spans, index - first)
-                    if offset:
-                        previous = position + offset - 1
-                        previous_first = first + skipped - spans[offset - 1]
-                    position += offset
-                    first += skipped
-                    break
-                previous = match.end() - 1
-                previous_first = first + span - spans[-1]
-            first += span
+def _span_at(value: bytearray, offset: int) -> int:
+    run = value[offset]
+    return _xzero_run_length(value, offset) if _is_xzero_opcode(run) else _RUN_LENGTH_BY_OPCODE[run]
+
+
+def _find_run_and_previous(value: bytearray, index: int, start: _Run) -> tuple[_Run, _Run]:
+    """Return the run that contains a register, and the run before it, or `start` if none is."""
+    previous = start
+    first_register = start.first_register
+    spans: Sequence[int]
+    # In each match, the run with the index n starts at the nth byte.
+    for match in _SPARSE_OPCODES_PATTERN.finditer(value, start.offset):
+        runs = match[0]
+        if _is_xzero_opcode(runs[0]):
+            spans = [_xzero_run_length(runs, 0)]
         else:
-            raise CorruptedHyperLogLogError
-        self.search_start_offset = previous
-        self.search_start_register = previous_first
-        return position, first, previous
+            spans = runs.translate(_RUN_LENGTH_BY_OPCODE)
+        end_register = first_register + sum(spans)
+        if index < end_register:
+            number, skipped = _find_run_by_register_offset(spans, index - first_register)
+            found = _Run(match.start() + number, first_register + skipped)
+            if number:
+                previous = _Run(found.offset - 1, found.first_register - spans[number - 1])
+            return found, previous
+        previous = _Run(match.start() + len(spans) - 1, end_register - spans[-1])
+        first_register = end_register
+    raise CorruptedHyperLogLogError
 
 
-def _find_run_by_register_offset(spans: bytes, distance: int) -> tuple[int, int]:
+def _find_run_by_register_offset(spans: Sequence[int], distance: int) -> tuple[int, int]:
     """Return the index of the span that contains `distance`, and the sum of earlier spans."""
     lo = 0
     skipped = 0
