@@ -1,6 +1,6 @@
 """Run background work ("chores") in small steps between requests.
 
-    expiry = chores.add("expiry", step, backlog, backlog_for_max_share=100_000)
+    expiry = chores.add("expiry", step, backlog, high_backlog=100_000)
     expiry.wake()
 
 Chores can use all of a node's idle time. Under load, each chore gets a share of the time that grows

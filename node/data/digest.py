@@ -117,7 +117,7 @@ def value_digest(digest: bytes, value: object, has_ttl: bool) -> bytes:
 
 def key_digest(database: Database, key: bytes) -> bytes:
     """Return the digest of a key's value, which doesn't depend on the key's name."""
-    # Don't use `peek`: expired keys that haven't been deleted yet must be included.
+    # Expired keys that haven't been deleted yet must be included.
     value = database.get_even_if_expired(key)
     if value is None:
         return EMPTY_DIGEST

@@ -47,7 +47,7 @@ class ManifestEntry:
 
 @define(eq=False)
 class Manifest:
-    """The files of an AOF, in load order. `stem` is the value of `appendfilename`."""
+    """The files of an AOF, in load order."""
 
     appendfilename: str
     base: ManifestEntry | None = None
@@ -157,7 +157,8 @@ def decode_manifest_untrusted(
 ) -> Manifest:
     """Parse a manifest. Raise ManifestError if it is invalid.
 
-    `is_file_name` can reject further names that are dangerous on this operating system.
+    `stem` is the value of `appendfilename`. `is_file_name` can reject further names that are
+    dangerous on this operating system.
     """
     manifest = Manifest(stem)
     if not data:

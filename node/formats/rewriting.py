@@ -27,7 +27,7 @@ _MAX_BUFFERED_COMMAND_BYTES: Final = 256 * 1024
 
 
 class CommandLayout:
-    """The `Layout` of a file of commands. `preamble` comes before them, and `trailer` after."""
+    """The `SnapshotLayout` of a file of commands, between a `preamble` and a `trailer`."""
 
     long_string_encoder: LongStringEncoder | None = None
 

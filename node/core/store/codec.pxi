@@ -2,6 +2,7 @@
 
 A compressed value is the number of its dictionary, its original size in two bytes, and a zstd
 block. Entries move between stores and outlive them, so the numbers are unique in the process.
+A *coder* is a `DictionaryUsage`: a dictionary, and the statistics of the values that use it.
 
 The zstd module usually exports the library's C functions. Calling them directly is several times
 faster for short values, and keeps the GIL. If they can't be found, the module is called instead.

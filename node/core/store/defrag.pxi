@@ -14,7 +14,8 @@ cdef enum:
     MOVE_WORK = 32
 
 cdef struct DefragCursor:
-    # The resume position: a slot, a hash, and the number of blocks already visited for that hash.
+    # The resume position: a slot, a hash, and the number of blocks already visited in the
+    # collections of all keys with that hash. The next step starts by copying `done` to `skipped`.
     uint32_t slot, hash
     uint64_t done
     # State of the current step: the number of blocks to skip, whether it has visited a block,

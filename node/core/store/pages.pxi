@@ -82,8 +82,8 @@ cdef enum:
     GROWTH_PAGES = 64
     # This many additional pages must remain available for Python and the running command.
     RESERVE_PAGES = 256
-    # Page flags. MARKED: the page should be emptied. REFERRING: some of its entries may reference
-    # collections.
+    # Page flags. MARKED: the page should be emptied. HAS_OBJECT_REFS: some of its entries may
+    # reference collections.
     MARKED = 1
     HAS_OBJECT_REFS = 2
 
@@ -198,7 +198,7 @@ cdef inline char *start_of(Page *page) noexcept:
 
 
 cdef inline int flags_at(const void *at) noexcept:
-    """Return the flags of a chunk's page. Memory outside the pages is assumed to be REFERRING."""
+    """Return the flags of a chunk's page. Memory outside the pages may reference objects."""
     return HEAP.flags[page_number(at)] if is_in_page(at) else HAS_OBJECT_REFS
 
 

@@ -3,7 +3,7 @@
 Keys whose hash is below a threshold are tracked in order of last use, without their values, even
 after they are evicted. A read's *reuse distance* is the total size of the tracked keys used since
 that key's last use, divided by the sampling rate. The read would be a hit in any cache at least
-that large.
+that large. A key's *identity* is a 63-bit hash of its name and its database.
 """
 
 from typing import Final

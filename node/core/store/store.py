@@ -13,7 +13,7 @@ from .codec import INLINE_STORED_TYPES, Compressed
 from .compression import CompressingStore
 from .removed import RemovedKeys
 
-#: A stored value: bytes, bytearray, or one of the collection classes of `values/`.
+#: A stored value: bytes, bytearray, or one of the collection classes of `core/types/`.
 Value = Any
 
 #: Each key is accounted as an allocation with a header, rounded up to 16 bytes, plus a word in its

@@ -2,9 +2,8 @@
 
 A small collection is a single bucket that keeps insertion order and is searched linearly. A larger
 one has many buckets of up to `BUCKET_MAX` members. The leading bits of a member's hash select its
-bucket: `directory` is a directory that maps each value of these bits to a bucket number. A full
-    bucket
-is split on the next bit, and the directory is doubled if it doesn't cover that bit yet.
+bucket: a directory maps each value of these bits to a bucket number. A full bucket is split on the
+next bit, and the directory is doubled if it doesn't cover that bit yet.
 
 The leading hash bits are predictable, so clients can craft members that share a prefix. Doubling
 the directory for each extra bit would use too much memory, so such buckets are reached via
@@ -17,9 +16,11 @@ cdef class Buckets(Collection):
 
     #: The number of members.
     cdef readonly int64_t size
+    # `is_borrowed` means that the single bucket points into an entry; see `Collection.load`.
     cdef bint has_values, is_borrowed
     # The encoding that OBJECT ENCODING reports. All encodings but HASHTABLE must preserve order.
     cdef int encoding_id
+    # `longest` is an upper bound on the number of members in any bucket, for random picks.
     cdef uint32_t long_string_count, longest
     # The single bucket of a small collection.
     cdef Bucket single_bucket
@@ -42,9 +43,7 @@ cdef class Buckets(Collection):
         return self.size
 
     def estimate_bytes(self, samples=0):
-        """Return the memory usage. A small collection is stored inline and has no
-        object overhead.
-        """
+        """Return the memory usage. A small collection is inline, and has no object overhead."""
         cdef bint is_small = self.directory == NULL and self.single_bucket.size <= PACKED_MAX
         return self.used_bytes - (EMPTY_BYTES if is_small else 0)
 

@@ -56,6 +56,7 @@ cdef struct DirectoryRef:
 # The location of a member's record, or where it would be inserted if `is_present` is false.
 cdef struct Member:
     Bucket *bucket
+    # Offsets in the bucket. `middle` follows the name, and precedes the expiration time and value.
     uint32_t start, middle, end
     bint is_present
     Slice text, value

@@ -1,6 +1,6 @@
 """Sorted set blocks: up to 128 ordered members in a single allocation.
 
-    count, room, tags, ends of texts, scores, texts
+    count, capacity, tags, ends of texts, scores, texts
 
 Each array has `capacity` elements. A tag is one byte of a member's hash, which lets `memchr` find a
 member without reading the others. A long string is allocated out of line, and the block stores a
@@ -19,7 +19,7 @@ cdef enum:
     IS_LONG = 0x8000
 
 cdef struct Boundary:
-    # A boundary between members: just before the member with this score and name, or just after it
+    # An *edge* between members: just before the member with this score and name, or just after it
     # if `is_after` is set. If `text` is NULL, all members with this score are on the same side.
     double score
     Slice *text

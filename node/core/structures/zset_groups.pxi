@@ -3,6 +3,8 @@
 A set of up to 128 members is a single block. The blocks of a larger set are organized in groups,
 which record each block's lowest score and size. Computing a rank therefore only requires summing a
 few small arrays, and inserting a block shifts at most the rest of its group.
+
+A block's *number* identifies it for as long as it exists. Its *slot* is its position in its group.
 """
 
 cdef enum:

@@ -232,9 +232,8 @@ cdef class HashValue(Members):
         self.deadline_count -= 1
         last = self.deadlines[self.deadline_count]
         while child < self.deadline_count:
-            if (child + 1 < self.deadline_count
-                    and self.deadlines[child
-                    + 1].expire_at_ms < self.deadlines[child].expire_at_ms):
+            if (child + 1 < self.deadline_count and
+                    self.deadlines[child + 1].expire_at_ms < self.deadlines[child].expire_at_ms):
                 child += 1
             if last.expire_at_ms <= self.deadlines[child].expire_at_ms:
                 break
@@ -463,7 +462,7 @@ cdef int reply_fields(Call call, HashValue fields, bint with_names, bint with_va
 
 
 cdef int record_changed_field_names(Call call) except -1:
-    """Report the chosen arguments as the modified fields. Call this after `changed`."""
+    """Report the remembered arguments as the modified fields. Call this after `record_change`."""
     if call.records_events and call.store.effects.wants_hash_fields:
         call.store.effects.attach_hash_fields(
             [slice_to_bytes(call.remembered_arg(position))

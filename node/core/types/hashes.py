@@ -286,7 +286,7 @@ def reply_fields(call: Call, fields: HashValue, with_names: bool, with_values: b
 
 
 def record_changed_field_names(call: Call) -> None:
-    """Report the chosen arguments as the modified fields. Call this after `changed`."""
+    """Report the remembered arguments as the modified fields. Call this after `record_change`."""
     if call._store.effects.wants_hash_fields:
         call._store.effects.attach_hash_fields(call._remembered_args)
 

@@ -24,8 +24,7 @@ AGGREGATE_COUNT: Final = 3
 class ZSetOperation:
     """The input sets of a union, intersection or difference.
 
-    Pass `has_stored_history` if the result will be stored, to normalize negative zeros as Redis
-    does.
+    Pass `is_stored` if the result will be stored, to normalize negative zeros as Redis does.
     """
 
     def __init__(self, values: list[ZSetValue | SetValue], limits: EncodingLimits) -> None:

@@ -79,7 +79,7 @@ class RdbMetadata:
 
 
 class RdbLayout:
-    """The `Layout` of one RDB file."""
+    """The `SnapshotLayout` of one RDB file."""
 
     def __init__(
         self,
