@@ -65,6 +65,7 @@ cdef bint matches_glob_table(Slice table, Slice text) noexcept:
 
 
 @cython.final
+@cython.no_gc
 cdef class ScanResults:
     """The strings that match a pattern, collected for a reply or in a list."""
 
@@ -112,8 +113,11 @@ cdef class ScanResults:
     cdef inline int take(self, Slice text) except -1:
         """Collect a member or its value. It is copied, because `text` may be a scratch buffer."""
         self.count += 1
-        if self.strings is None:
-            return add_bulk(&self.encoded, text.at, text.size)
+        if self.strings is not None:
+            return self._append_string(text)
+        return add_bulk(&self.encoded, text.at, text.size)
+
+    cdef int _append_string(self, Slice text) except -1:
         self.strings.append(copy_to_bytes(&text))
         return 0
 
