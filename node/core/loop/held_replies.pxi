@@ -210,7 +210,7 @@ cdef class HeldReplies:
             self.lone_pass_wait_ns = now_ns() - self.lone_pass_end_ns
             self.lone_pass_end_ns = 0
 
-    cdef int send(self, Loop loop, list unsent) except -1:
+    cdef int send(self, Replies replies) except -1:
         """Send the released replies, stopping at the first pass that needs Python."""
         cdef WritingPass waiting
         cdef SessionBase client
@@ -224,7 +224,7 @@ cdef class HeldReplies:
             for index in range(len(waiting.clients)):
                 client = <SessionBase>PyList_GetItem(waiting.clients, index)
                 end = (<size_t *>waiting.ends.at)[index]
-                loop._send_one(client, waiting.replies.at + start, end - start, unsent)
+                replies.send_to(client, Slice(waiting.replies.at + start, end - start))
                 client.held_reply_bytes -= end - start
                 start = end
             del self.passes[0]

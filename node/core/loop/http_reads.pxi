@@ -11,7 +11,7 @@ cdef bint try_fast_key_read(Loop loop, SessionBase client, const char *data, siz
     cdef bytes after = client.non_resp_read_fast_path[1]
     cdef const char *key = data + PyBytes_GET_SIZE(before)
     cdef ssize_t key_bytes = size - PyBytes_GET_SIZE(before) - PyBytes_GET_SIZE(after)
-    cdef size_t start = loop.replies.size
+    cdef size_t start = loop.replies.position()
     cdef char text[1024]
     cdef const char *at = text
     cdef CommandEntry *found
@@ -43,8 +43,7 @@ cdef bint try_fast_key_read(Loop loop, SessionBase client, const char *data, siz
     add(&request, b"*2\r\n$4\r\nPTTL\r\n", 14)
     add_bulk(&request, key, key_bytes)
     loop._run(client, text, request.size)
-    replies = PyBytes_FromStringAndSize(loop.replies.at + start, loop.replies.size - start)
-    loop.replies.size = start
+    replies = loop.replies.take_since(start)
     response = client.non_resp_read_fast_path[2](replies)
     if response is None:
         return False
