@@ -104,7 +104,7 @@ cdef class HeldReplies:
         cdef CommandBase command = <CommandBase>found.command
         cdef int last = 0
         cdef int step = 0
-        cdef int index = loop._find_keys(command, count, &last, &step)
+        cdef int index = loop.find_keys(command, count, &last, &step)
         cdef int64_t current = self.newest + 1
         cdef int64_t shown
         if loop.effects.has_untracked_writes:

@@ -31,9 +31,9 @@ cdef bint try_fast_key_read(Loop loop, SessionBase client, const char *data, siz
     request.at = text
     add(&request, b"*2\r\n$3\r\nGET\r\n", 13)
     add_bulk(&request, key, key_bytes)
-    found = loop._find(loop._parse(&at, text + request.size))
+    found = loop.find_command(loop.parse_request(&at, text + request.size))
     # The gate may postpone or forward a request, which only the full handler supports. If memory is
-    # full, `_run` evicts keys.
+    # full, `run_pipeline` evicts keys.
     if found == NULL or not can_skip_gate(
             loop, client, <CommandBase>found.command, 2, MEMORY_CHECK):
         return False
@@ -42,10 +42,10 @@ cdef bint try_fast_key_read(Loop loop, SessionBase client, const char *data, siz
         return False
     add(&request, b"*2\r\n$4\r\nPTTL\r\n", 14)
     add_bulk(&request, key, key_bytes)
-    loop._run(client, text, request.size)
+    loop.run_pipeline(client, text, request.size)
     replies = loop.replies.take_since(start)
     response = client.non_resp_read_fast_path[2](replies)
     if response is None:
         return False
-    loop._reply(client, response)
+    loop.add_python_reply(client, response)
     return True
