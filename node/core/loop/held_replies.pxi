@@ -3,12 +3,21 @@
 In the compiled core, the reply to a core command only waits for the last write to its own keys. A
 table indexed by key hash stores the number of the pass that made that write. A hash collision
 causes a short unnecessary wait, but never a wrong answer.
+
+Only passes with writes get a number:
+
+    ... last_released_pass | the passes in `unreleased_passes` | current_pass()
+                                       last_pass_with_writes ^
+
+A reply waits for a pass number, and a pass waits for a replication offset.
 """
 
 from cpython.list cimport PyList_GetItem
 
 cdef enum:
     KEY_TABLE_BITS = 16
+    # How long to busy-poll for the acknowledgment of a lone write, if the last one was this fast.
+    LONE_WRITE_NS = 300000
 
 cdef int64_t DEPENDS_ON_ALL_WRITES = _ALL_WRITES
 cdef uint64_t HASH_MULTIPLIER = 0x9E3779B97F4A7C15u
@@ -18,7 +27,7 @@ cdef class WritingPass:
     """A pass that made writes, and the replies waiting for those writes to become safe."""
 
     # The replication offset at the end of the pass.
-    cdef int64_t end
+    cdef int64_t end_offset
     # The concatenated replies, and the end offset of each.
     cdef Buffer replies, ends
     cdef list clients
@@ -54,49 +63,69 @@ cdef class WritingPass:
         return replies + (self.python_replies or [])
 
 
+@cython.final
 cdef class HeldReplies:
     """The held replies of all clients of a node."""
 
     cdef object guard
-    # The passes that haven't been released, numbered from `over + 1` to `newest`.
-    cdef list passes
-    cdef int64_t newest, last_released_pass
-    #: The replication offset after the last pass, and the offset up to which writes are safe.
+    cdef list unreleased_passes
+    cdef int64_t last_pass_with_writes, last_released_pass
+    #: The replication offset after the last pass.
     cdef readonly int64_t last_pass_end_offset
-    cdef int64_t safe
-    # The earliest pass that any reply of the current pass may wait for.
-    cdef int64_t min_required
-    # If only one pass is waiting, its end time, otherwise 0; and how long the last such pass
-    # waited.
-    cdef int64_t lone_pass_end_ns, lone_pass_wait_ns
+    # The offset up to which writes are safe.
+    cdef int64_t safe_offset
+    # Each reply of the current pass that depends on data waits for this pass, or for a later one.
+    cdef int64_t min_required_pass
+    # The time at which the only unreleased pass ended, or 0 if there are none or several.
+    cdef int64_t lone_pass_end_ns
+    # How long the last such pass waited.
+    cdef int64_t lone_pass_wait_ns
     # The pass of the last write that may affect any key, and of the last write for each key hash.
     cdef int64_t all_keys_pass
-    cdef int64_t keys[1 << KEY_TABLE_BITS]
+    cdef int64_t pass_by_key_hash[1 << KEY_TABLE_BITS]
 
     def __init__(self, guard):
         self.guard = guard
-        self.passes = []
-        self.newest = 1
+        self.unreleased_passes = []
+        self.last_pass_with_writes = 1
         self.last_released_pass = 1
-        # Treat all existing data as written by the first pass, whose number is 2.
-        self.all_keys_pass = 2
+        self.track_write_to_any_key()  # The existing data isn't known to be safe yet.
 
     @property
     def count(self):
         """The number of held replies. A client's replies from one pass count as one."""
         cdef WritingPass waiting
-        return sum(
-            [len(waiting.clients) + len(waiting.python_replies or []) for waiting in self.passes])
+        return sum([len(waiting.clients) + len(waiting.python_replies or [])
+                    for waiting in self.unreleased_passes])
 
     @property
     def has_released_replies(self):
         """Whether `take_released` would return anything."""
-        return self._is_due()
+        return self.is_due()
 
-    cdef inline bint _is_due(self) except -1:
-        return len(self.passes) > 0 and (<WritingPass>self.passes[0]).end <= self.safe
+    cdef inline bint is_due(self) except -1:
+        return (len(self.unreleased_passes) > 0
+                and (<WritingPass>self.unreleased_passes[0]).end_offset <= self.safe_offset)
+
+    cdef inline int64_t current_pass(self) noexcept:
+        """Return the number that the running pass gets if it writes anything."""
+        return self.last_pass_with_writes + 1
+
+    cdef inline int64_t busy_poll_deadline_ns(self) noexcept:
+        """Return until when to poll for the acknowledgment of a lone write, or 0 not to poll.
+
+        If it is about to arrive, sleeping and waking up would cost as much CPU time as polling, and
+        would add latency.
+        """
+        if self.lone_pass_end_ns and self.lone_pass_wait_ns < LONE_WRITE_NS:
+            return self.lone_pass_end_ns + LONE_WRITE_NS
+        return 0
 
     # --- tracking dependencies --------------------------------------------------------------------
+
+    cdef inline void track_write_to_any_key(self) noexcept:
+        """Make all later replies that depend on data wait for the current pass."""
+        self.all_keys_pass = self.current_pass()
 
     cdef int track_keys(
             self, Requests loop, SessionBase client, CommandEntry *found, int count) except -1:
@@ -105,23 +134,23 @@ cdef class HeldReplies:
         cdef int last = 0
         cdef int step = 0
         cdef int index = loop.find_keys(command, count, &last, &step)
-        cdef int64_t current = self.newest + 1
-        cdef int64_t shown
+        cdef int64_t required_pass, key_pass
         if loop.effects.has_untracked_writes:
             # A write bypassed this method, so assume that any key may have changed.
             loop.effects.has_untracked_writes = False
-            self.all_keys_pass = current
+            self.track_write_to_any_key()
         # The writes that a replica replays don't pass through this method either.
         if index <= 0 or (found.run == NULL and command.first_key < 0) or client.db.is_replica:
             if command.is_write:
-                self.all_keys_pass = current
+                self.track_write_to_any_key()
             client.reply_depends_on_pass = DEPENDS_ON_ALL_WRITES
             return 0
-        shown = self.all_keys_pass
+        required_pass = self.all_keys_pass
         while index <= last and index < count:
-            shown = max(shown, self.track_key(&loop.args[index], command.is_write))
+            key_pass = self.track_key(&loop.args[index], command.is_write)
+            required_pass = max(required_pass, key_pass)
             index += step
-        client.reply_depends_on_pass = max(client.reply_depends_on_pass, shown)
+        client.reply_depends_on_pass = max(client.reply_depends_on_pass, required_pass)
         return 0
 
     cdef inline int64_t *entry_for(self, Slice *key) noexcept:
@@ -139,45 +168,56 @@ cdef class HeldReplies:
             for offset in range(key.size):
                 word64 = word64 << 8 | <uint8_t>key.at[offset]
         hash = (hash ^ word64) * HASH_MULTIPLIER
-        return &self.keys[(hash ^ hash >> 32) * HASH_MULTIPLIER >> (64 - KEY_TABLE_BITS)]
+        return &self.pass_by_key_hash[
+            (hash ^ hash >> 32) * HASH_MULTIPLIER >> (64 - KEY_TABLE_BITS)]
 
     cdef inline int64_t track_key(self, Slice *key, bint is_written) noexcept:
         """Return the pass of the last write to a key, which may be the current pass."""
         cdef int64_t *entry = self.entry_for(key)
         if is_written:
-            entry[0] = self.newest + 1
+            entry[0] = self.current_pass()
         return entry[0]
 
     # --- holding ----------------------------------------------------------------------------------
 
     def end_pass(self):
         """Ask the guard which offset the replies of this pass must wait for."""
-        cdef int64_t end, min_required
-        cdef WritingPass waiting
-        end, min_required = self.guard.end_pass()
-        if end > self.last_pass_end_offset:
-            self.last_pass_end_offset = end
-            self.newest += 1
-            if end <= self.safe and not self.passes:
-                self.last_released_pass = self.newest
-            else:
-                waiting = WritingPass.__new__(WritingPass)
-                waiting.end = end
-                waiting.clients = []
-                self.lone_pass_end_ns = 0 if self.passes else now_ns()
-                self.passes.append(waiting)
+        cdef int64_t end_offset, min_required_offset
+        end_offset, min_required_offset = self.guard.end_pass()
+        if end_offset > self.last_pass_end_offset:
+            self._add_pass_with_writes(end_offset)
         else:
-            self.all_keys_pass = min(self.all_keys_pass, self.newest)
-        self.min_required = self.newest if min_required > self.safe else 0
+            # The current pass gets no number, so nothing may wait for it.
+            self.all_keys_pass = min(self.all_keys_pass, self.last_pass_with_writes)
+        self.min_required_pass = (
+            self.last_pass_with_writes if min_required_offset > self.safe_offset else 0)
+
+    cdef inline int _add_pass_with_writes(self, int64_t end_offset) except -1:
+        self.last_pass_end_offset = end_offset
+        self.last_pass_with_writes += 1
+        if end_offset <= self.safe_offset and not self.unreleased_passes:
+            self.last_released_pass = self.last_pass_with_writes
+            return 0
+        cdef WritingPass waiting = WritingPass.__new__(WritingPass)
+        waiting.end_offset = end_offset
+        waiting.clients = []
+        self.lone_pass_end_ns = 0 if self.unreleased_passes else now_ns()
+        self.unreleased_passes.append(waiting)
+        return 0
 
     cdef inline int64_t required_pass_for(self, SessionBase client) noexcept:
         """Return the pass that the client's next reply must wait for."""
+        cdef int64_t number
         if client.reply_depends_on_pass:
+            number = min(client.reply_depends_on_pass, self.last_pass_with_writes)
+            # A reply must not overtake the client's earlier ones.
             client.last_held_reply_awaited_pass = max(
-                client.last_held_reply_awaited_pass,
-                max(self.min_required, min(client.reply_depends_on_pass, self.newest)))
+                number, self.min_required_pass, client.last_held_reply_awaited_pass)
             client.reply_depends_on_pass = 0
         return client.last_held_reply_awaited_pass
+
+    cdef inline WritingPass _unreleased_pass(self, int64_t number):
+        return <WritingPass>self.unreleased_passes[number - self.last_released_pass - 1]
 
     cdef bint hold(self, SessionBase client, const char *reply, size_t size) except -1:
         """Hold a reply, or return False if it can be sent immediately."""
@@ -185,7 +225,7 @@ cdef class HeldReplies:
         if number <= self.last_released_pass:
             return False
         client.held_reply_bytes += size
-        (<WritingPass>self.passes[number - self.last_released_pass - 1]).add(client, reply, size)
+        self._unreleased_pass(number).add(client, reply, size)
         return True
 
     def hold_if_unsafe(self, SessionBase client, bytes reply not None):
@@ -195,7 +235,7 @@ cdef class HeldReplies:
         if number <= self.last_released_pass:
             return False
         client.held_reply_bytes += len(reply)
-        waiting = <WritingPass>self.passes[number - self.last_released_pass - 1]
+        waiting = self._unreleased_pass(number)
         if waiting.python_replies is None:
             waiting.python_replies = []
         waiting.python_replies.append((client, reply))
@@ -205,8 +245,8 @@ cdef class HeldReplies:
 
     def release_up_to(self, int64_t safe):
         """Mark the replication stream as safe up to the offset `safe`."""
-        self.safe = max(self.safe, safe)
-        if self.lone_pass_end_ns and self.safe >= self.last_pass_end_offset:
+        self.safe_offset = max(self.safe_offset, safe)
+        if self.lone_pass_end_ns and self.safe_offset >= self.last_pass_end_offset:
             self.lone_pass_wait_ns = now_ns() - self.lone_pass_end_ns
             self.lone_pass_end_ns = 0
 
@@ -216,8 +256,8 @@ cdef class HeldReplies:
         cdef SessionBase client
         cdef size_t start, end
         cdef Py_ssize_t index
-        while self._is_due():
-            waiting = <WritingPass>self.passes[0]
+        while self.is_due():
+            waiting = <WritingPass>self.unreleased_passes[0]
             if waiting.python_replies is not None:
                 break
             start = 0
@@ -227,7 +267,7 @@ cdef class HeldReplies:
                 replies.send_to(client, Slice(waiting.replies.at + start, end - start))
                 client.held_reply_bytes -= end - start
                 start = end
-            del self.passes[0]
+            del self.unreleased_passes[0]
             self.last_released_pass += 1
         return 0
 
@@ -235,8 +275,8 @@ cdef class HeldReplies:
         """Remove and return the released replies, concatenated per client."""
         cdef SessionBase client
         cdef dict free = {}
-        while self._is_due():
-            for client, reply in (<WritingPass>self.passes.pop(0)).as_pairs():
+        while self.is_due():
+            for client, reply in (<WritingPass>self.unreleased_passes.pop(0)).as_pairs():
                 client.held_reply_bytes -= len(reply)
                 free.setdefault(client, []).append(reply)
             self.last_released_pass += 1
@@ -244,5 +284,5 @@ cdef class HeldReplies:
 
     def discard_all(self):
         """Drop all replies, because their connections are being closed."""
-        self.last_released_pass = self.newest
-        self.passes.clear()
+        self.last_released_pass = self.last_pass_with_writes
+        self.unreleased_passes.clear()

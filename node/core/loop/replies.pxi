@@ -178,7 +178,7 @@ cdef class Replies:
 
     cdef inline bint has_released_replies(self) except -1:
         """Return whether any held replies have become safe to send."""
-        return self.held is not None and self.held._is_due()
+        return self.held is not None and self.held.is_due()
 
     cdef inline int send(self) except -1:
         """Send the replies, and clear the buffer unless a request is using it."""
