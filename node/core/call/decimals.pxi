@@ -2,6 +2,7 @@
 
 from libc.math cimport INFINITY, copysign, fabs, floor, frexp
 from libc.stdio cimport snprintf
+from libc.stdlib cimport atoi
 
 from ..values.numbers import parse_float
 
@@ -25,6 +26,11 @@ cdef enum:
     DOUBLE_LENGTH_MAX = 40
     # The `long double` of x86 represents all integers with this many digits.
     EXACT_LONG_DOUBLE_DIGITS = 19
+
+cdef double TWO_TO_THE_52 = 4503599627370496.0
+cdef double TWO_TO_THE_53 = 9007199254740992.0
+cdef double TWO_TO_THE_62 = 4611686018427387904.0
+cdef double TWO_TO_THE_MINUS_10 = 0.0009765625
 
 cdef struct Decimal:
     # Represents `number` * 10 ** `exponent`, where `number` has no trailing zeros.
@@ -122,106 +128,108 @@ def bytes_to_float(bytes text not None):
 
 
 cdef Decimal shortest_decimal(double value) noexcept:
-    """Return the shortest decimal that round-trips to `value`, a non-integer >= 2**-10.
+    """Return the shortest decimal that round-trips to `value`, a non-integer of at least 2**-10.
 
     The value is `mantissa` / 2**shift. At a precision where decimals are spaced more widely than
     doubles, there is at most one candidate. With one more digit there are several, and the nearest
     is chosen.
     """
-    cdef Decimal decimal
-    cdef int exponent = 0
-    cdef int shift
-    cdef uint128_t mantissa = <uint128_t>(frexp(value, &exponent) * 9007199254740992.0)
-    cdef uint128_t scaled
+    cdef int binary_exponent = 0
+    cdef uint128_t mantissa = <uint128_t>(frexp(value, &binary_exponent) * TWO_TO_THE_53)
+    cdef int shift = 53 - binary_exponent
+    cdef uint128_t unit = <uint128_t>1 << shift
     cdef uint128_t power = 1
-    cdef uint128_t unit
-    cdef uint128_t rest
-    cdef uint128_t number
-    shift = 53 - exponent
-    unit = <uint128_t>1 << shift
-    decimal.exponent = 0
+    cdef int places = 0
     while power * 10 <= unit:
         power = power * 10
-        decimal.exponent -= 1
-    scaled = mantissa * power
-    number = (scaled + unit // 2) >> shift
-    rest = scaled & (unit - 1)
-    if rest > unit // 2:
-        rest = unit - rest
-    if rest * 2 > power or (rest * 2 == power and mantissa & 1):
-        decimal.exponent -= 1
-        scaled = scaled * 10
-        number = scaled >> shift
-        rest = scaled & (unit - 1)
-        if rest * 2 > unit or (rest * 2 == unit and number & 1):
-            number = number + 1
-    decimal.number = <int64_t>number
-    while decimal.number % 10 == 0:
-        decimal.number //= 10
-        decimal.exponent += 1
-    return decimal
+        places += 1
+    # `scaled` is the value in units of the last decimal place, as a fraction of `unit`. On that
+    # scale, adjacent doubles are `power` apart.
+    cdef uint128_t scaled = mantissa * power
+    cdef uint128_t fraction = scaled & (unit - 1)
+    cdef uint128_t error = unit - fraction if fraction > unit // 2 else fraction
+    # A parser rounds a decimal halfway between two doubles to the one with an even mantissa.
+    if error * 2 < power or (error * 2 == power and not mantissa & 1):
+        return make_decimal(<int64_t>((scaled + unit // 2) >> shift), -places)
+    return make_decimal(divide_rounding_to_even(scaled * 10, shift), -places - 1)
+
+
+cdef inline int64_t divide_rounding_to_even(uint128_t number, int shift) noexcept:
+    """Return the integer nearest to `number` / 2**shift."""
+    cdef uint128_t unit = <uint128_t>1 << shift
+    cdef uint128_t fraction = number & (unit - 1)
+    cdef int64_t whole = <int64_t>(number >> shift)
+    if fraction * 2 > unit or (fraction * 2 == unit and whole & 1):
+        return whole + 1
+    return whole
+
+
+cdef inline Decimal make_decimal(int64_t number, int exponent) noexcept:
+    """Return `number` * 10 ** `exponent`, with the trailing zeros moved to the exponent."""
+    while number and number % 10 == 0:
+        number //= 10
+        exponent += 1
+    return Decimal(number, exponent)
 
 
 cdef Decimal parse_decimal(const char *text) noexcept:
-    """Parse the `repr` of a positive float."""
-    cdef Decimal decimal
-    cdef int exponent = 0
-    cdef int after = 0
-    decimal.number = 0
-    decimal.exponent = 0
+    """Parse the `repr` of a positive float, such as 0.0005 or 1.5e+20."""
+    cdef int64_t number = 0
+    cdef int places = 0
+    cdef bint has_point = False
     while text[0] and text[0] != c"e":
         if text[0] == c".":
-            after = 1
+            has_point = True
         else:
-            decimal.number = 10 * decimal.number + text[0] - c"0"
-            decimal.exponent -= after
+            number = 10 * number + text[0] - c"0"
+            if has_point:
+                places += 1
         text += 1
-    if text[0]:
-        text += 1
-        after = -1 if text[0] == c"-" else 1
-        text += 1
-        while text[0]:
-            exponent = 10 * exponent + text[0] - c"0"
-            text += 1
-    decimal.exponent += after * exponent if exponent else 0
-    while decimal.number and decimal.number % 10 == 0:
-        decimal.number //= 10
-        decimal.exponent += 1
-    return decimal
+    cdef int exponent = atoi(text + 1) if text[0] else 0
+    return make_decimal(number, exponent - places)
 
 
 cdef int format_decimal(char *text, Decimal decimal) noexcept:
     """Format a decimal in fixed or scientific notation, as Redis would. Return its length."""
-    cdef char digit_buffer[24]
-    cdef int size = format_digits(digit_buffer + 24, decimal.number)
+    cdef char buffer[INTEGER_TEXT_BYTES]
+    cdef int size = format_digits(buffer + INTEGER_TEXT_BYTES, decimal.number)
+    cdef const char *digits = buffer + INTEGER_TEXT_BYTES - size
     cdef int exponent = decimal.exponent
-    cdef int scientific = exponent + size - 1
-    cdef int point = size + exponent
-    cdef const char *at = digit_buffer + 24 - size
-    if exponent >= 0 and scientific < size + 7:
-        memcpy(text, at, size)
+    cdef int whole_digits = size + exponent
+    cdef int scientific_exponent = whole_digits - 1
+    if 0 <= exponent <= 7:  # 1200
+        memcpy(text, digits, size)
         memset(text + size, c"0", exponent)
-        return point
-    if exponent < 0 and (exponent > -7 or -4 < scientific < 4):
-        if point <= 0:
-            memset(text, c"0", 2 - point)
-            text[1] = c"."
-            memcpy(text + 2 - point, at, size)
-            return 2 - point + size
-        memcpy(text, at, point)
-        text[point] = c"."
-        memcpy(text + point + 1, at + point, size - point)
+        return whole_digits
+    if exponent > 0 or (exponent <= -7 and not -4 < scientific_exponent < 4):  # 1.2e+30
+        return format_scientific(text, digits, size, scientific_exponent)
+    if whole_digits > 0:  # 1.2
+        memcpy(text, digits, whole_digits)
+        text[whole_digits] = c"."
+        memcpy(text + whole_digits + 1, digits + whole_digits, size - whole_digits)
         return size + 1
-    text[0] = at[0]
+    cdef int prefix_size = 2 - whole_digits  # 0.0012
+    memset(text, c"0", prefix_size)
     text[1] = c"."
+    memcpy(text + prefix_size, digits, size)
+    return prefix_size + size
+
+
+cdef int format_scientific(char *text, const char *digits, int size, int exponent) noexcept:
+    """Write the digits with a point after the first one, and the exponent. Return the length."""
+    cdef char buffer[INTEGER_TEXT_BYTES]
+    cdef int exponent_size = format_digits(
+        buffer + INTEGER_TEXT_BYTES, -exponent if exponent < 0 else exponent)
+    cdef char *at = text + 1
+    text[0] = digits[0]
     if size > 1:
-        memcpy(text + 2, at + 1, size - 1)
-        size += 1
-    text[size] = c"e"
-    text[size + 1] = c"-" if scientific < 0 else c"+"
-    point = format_digits(digit_buffer + 24, -scientific if scientific < 0 else scientific)
-    memcpy(text + size + 2, digit_buffer + 24 - point, point)
-    return size + 2 + point
+        at[0] = c"."
+        memcpy(at + 1, digits + 1, size - 1)
+        at += size
+    at[0] = c"e"
+    at[1] = c"-" if exponent < 0 else c"+"
+    memcpy(at + 2, buffer + INTEGER_TEXT_BYTES - exponent_size, exponent_size)
+    return at + 2 + exponent_size - text
 
 
 cdef int write_double(char *text, double number) except -1:
@@ -237,14 +245,14 @@ cdef int write_double(char *text, double number) except -1:
     cdef int sign = copysign(1, number) < 0
     text[0] = c"-"
     text += sign
-    if floor(positive) == positive and positive <= 4611686018427387904.0:
+    if floor(positive) == positive and positive <= TWO_TO_THE_62:
         size = format_digits(digit_buffer + 24, <int64_t>positive)
         memcpy(text, digit_buffer + 24 - size, size)
         return sign + size
     if positive == INFINITY:
         memcpy(text, b"inf", 3)
         return sign + 3
-    if 0.0009765625 <= positive < 4503599627370496.0:
+    if TWO_TO_THE_MINUS_10 <= positive < TWO_TO_THE_52:
         decimal = shortest_decimal(positive)
     else:
         written = PyOS_double_to_string(positive, c"r", 0, 0, NULL)
