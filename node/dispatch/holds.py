@@ -234,7 +234,7 @@ class RequestHolds:
     def _uses_locked_key_or_held_slot(
         self, session: Session, command: Command, args: list[bytes]
     ) -> bool:
-        """Return whether the request may use a locked key or a closed slot."""
+        """Return whether the request may use a locked key or a held slot."""
         if not self._holds_keys:
             return False
         for each, request_args in effective_requests(session, command, args):
