@@ -94,10 +94,11 @@ cdef class Inputs:
 
     cdef inline SessionBase client_at(self, int index, list clients):
         """Return the client for an event, or None if the core can't serve it."""
-        cdef SessionBase client = None
-        if self.descriptor_at(index) < len(clients):
-            client = <SessionBase>PyList_GetItem(clients, self.descriptor_at(index))
-        if client is None or self.events[index].events != READABLE or not may_serve(client):
+        cdef int descriptor = self.descriptor_at(index)
+        if self.events[index].events != READABLE or descriptor >= len(clients):
+            return None
+        cdef SessionBase client = <SessionBase>PyList_GetItem(clients, descriptor)
+        if client is None or not may_serve(client):
             return None
         return client
 

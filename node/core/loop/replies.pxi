@@ -13,6 +13,8 @@ A long-running command may serve other clients, so turns can nest, and `send` ca
 middle of one. The outer turn's positions then have to stay valid; see `is_running`.
 """
 
+from cpython.list cimport PyList_Size
+
 cdef enum:
     # Must match `state.py`.
     HELD_REPLY_MAX_BYTES = 1048576
@@ -129,14 +131,14 @@ cdef class Replies:
 
     cdef inline int client_count(self) except -1:
         """Return the number of assigned replies. A client that has two counts twice."""
-        return <int>len(self.clients)
+        return <int>PyList_Size(self.clients)  # `len` would also change the reference count.
 
     cdef inline bint is_batch_full(self) except -1:
         return self.client_count() >= REPLY_BATCH_MAX
 
     cdef int assign_to(self, SessionBase client) except -1:
         """Assign the bytes added since the last call to this client. The batch must not be full."""
-        self.ends[len(self.clients)] = self.buffer.size
+        self.ends[self.client_count()] = self.buffer.size
         self.clients.append(client)
         client.has_buffered_reply = True
         return 0
