@@ -167,9 +167,12 @@ def replconf(
     """Exchanges information between a primary and a replica."""
     if len(args) % 2 == 0:
         raise SYNTAX_ERROR
+    # ACK, GETACK, history and attach are requests of their own, which end the command. The other
+    # options are part of a replica's handshake, and any number of them can be combined.
     for option, value in zip(args[1::2], args[2::2], strict=True):
         name = option.lower()
         if name == b"ack":
+            # ACK offset [FACK offset] [ONDISK offset]
             offset = parse_integer(value)
             if session.kind is ClientKind.REPLICA and offset is not None:
                 names = (arg.upper() for arg in args[3::2])
@@ -183,48 +186,59 @@ def replconf(
             # Only primaries send GETACK. It arrives in the replication stream, and the replication
             # link replies to it.
             return NO_REPLY
-        if name == b"primary-id":
-            if value != parts[Cluster].core.node_id.encode():
-                raise CommandError(b"ERR This node has a different ID")
-            continue
         if name == b"history" and replication.shard_and_term_provider is not None:
             return _replconf_history(session, value, parts)
         if name == b"attach":
             # An attached client acknowledges writes in the name of the node that it claims to be.
             parts[NodeAuthentication].require_authenticated_node(session)
             return parts[ShardLinks].handle_attach_request(session, value)
-        peer = replication.get_or_create_replica(session)
-        if name == b"listening-port":
-            port = parse_int_or_raise(value)
-            peer.port = port
-        elif name == b"ip-address":
+        if name == b"primary-id":
+            if value != parts[Cluster].core.node_id.encode():
+                raise CommandError(b"ERR This node has a different ID")
+        else:
+            _apply_handshake_option(replication.get_or_create_replica(session), option, value)
+    return OK
+
+
+def _apply_handshake_option(peer: ConnectedReplica, option: bytes, value: bytes) -> None:
+    """Record what a replica reports about itself before it sends PSYNC."""
+    match option.lower():
+        case b"listening-port":
+            peer.port = parse_int_or_raise(value)
+        case b"ip-address":
             if len(value) > 255:
                 raise CommandError(
                     b"ERR REPLCONF ip-address provided by replica instance is too long: %d bytes"
                     % len(value)
                 )
             peer.announced_ip = value.decode("latin-1")
-        elif name == b"capa":
-            peer.supports_eof = peer.supports_eof or value.lower() == b"eof"
-            peer.supports_psync2 = peer.supports_psync2 or value.lower() == b"psync2"
-            peer.supports_slot_migration_state = (
-                peer.supports_slot_migration_state or value.lower() == b"slot-marks"
-            )
-        elif name == b"version":
+        case b"capa":
+            _apply_capability(peer, value)
+        case b"version":
             # Take the major version from a string such as 9.1.2. Other formats are ignored.
             peer.valkey_major_version = parse_integer(value.partition(b".")[0]) or 0
-        elif name == b"set-cluster-node-id":
+        case b"set-cluster-node-id":
             from ...gossip.model.nodes_conf import is_node_id
 
             node_id = decode_node_id(value)
             peer.cluster_node_id = node_id if is_node_id(node_id) else ""
-        elif name == b"rdb-only":
+        case b"rdb-only":
             peer.is_rdb_only = value != b"0"
-        elif name == b"rdb-filter-only":
+        case b"rdb-filter-only":
             _apply_rdb_filter_option(peer, value)
-        else:
+        case _:
             raise CommandError(b"ERR Unrecognized REPLCONF option: %b" % option)
-    return OK
+
+
+def _apply_capability(peer: ConnectedReplica, capability: bytes) -> None:
+    """Record a replica's capability. Unknown ones are ignored."""
+    match capability.lower():
+        case b"eof":
+            peer.supports_eof = True
+        case b"psync2":
+            peer.supports_psync2 = True
+        case b"slot-marks":
+            peer.supports_slot_migration_state = True
 
 
 def _apply_rdb_filter_option(peer: ConnectedReplica, value: bytes) -> None:
