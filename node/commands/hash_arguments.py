@@ -37,26 +37,26 @@ def parse_expire_time(call: Call, index: int, unit_ms: int, is_relative: bool) -
     return time * unit_ms + base_ms
 
 
-def parse_expiry_unit(call: Call, index: int) -> int:
-    """Return the time unit of an expiration option, in milliseconds.
-
-    The result is positive for EX and PX, negative for EXAT and PXAT, and 0 for any other argument.
-    """
-    if call.is_option(index, b"EX"):
-        return 1000
-    if call.is_option(index, b"PX"):
-        return 1
-    if call.is_option(index, b"EXAT"):
-        return -1000
-    return -1 if call.is_option(index, b"PXAT") else 0
+def is_expiry_option(call: Call, index: int) -> bool:
+    return (
+        call.is_option(index, b"EX")
+        or call.is_option(index, b"PX")
+        or call.is_option(index, b"EXAT")
+        or call.is_option(index, b"PXAT")
+    )
 
 
 def parse_expiry_option(call: Call, index: int) -> int:
     """Parse EX, PX, EXAT or PXAT and its argument into a Unix time in milliseconds."""
     if index + 1 == call.arg_count:
         raise _MISSING_EXPIRE_TIME
-    unit = parse_expiry_unit(call, index)
-    return parse_expire_time(call, index + 1, abs(unit), unit > 0)
+    if call.is_option(index, b"EX"):
+        return parse_expire_time(call, index + 1, unit_ms=1000, is_relative=True)
+    if call.is_option(index, b"PX"):
+        return parse_expire_time(call, index + 1, unit_ms=1, is_relative=True)
+    if call.is_option(index, b"EXAT"):
+        return parse_expire_time(call, index + 1, unit_ms=1000, is_relative=False)
+    return parse_expire_time(call, index + 1, unit_ms=1, is_relative=False)
 
 
 def parse_fields_end_index(call: Call, index: int, args_per_field: int) -> int:

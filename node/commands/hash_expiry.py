@@ -6,6 +6,9 @@ propagated. Replicas and nodes that are loading data keep the field until the de
 the stream.
 
 This module also implements HSETEX, HGETEX and HGETDEL from Redis 8.0.
+
+A request lists its fields in the arguments `range(first, end)`. A command saves each field that it
+changes with `call.remember_arg`, and the `_record_*` functions then report and propagate them all.
 """
 
 from typing import Final
@@ -29,9 +32,9 @@ from ..dispatch.registry import (
 )
 from ..errors import SYNTAX_ERROR, CommandError
 from .hash_arguments import (
+    is_expiry_option,
     parse_expire_time,
     parse_expiry_option,
-    parse_expiry_unit,
     parse_fields_end_index,
     parse_fields_start_index,
     parse_hexpire_fields_end_index,
@@ -49,6 +52,13 @@ _NX: Final = 1
 _XX: Final = 2
 _GT: Final = 3
 _LT: Final = 4
+
+#: The replies for a field, besides `NO_FIELD` and `NO_TTL`.
+_REPLY_CONDITION_NOT_MET: Final = 0
+_REPLY_UPDATED: Final = 1
+_REPLY_DELETED: Final = 2
+#: The value of `first` until the parser has found the FIELDS keyword.
+_FIELDS_NOT_FOUND: Final = 0
 
 _HSETEX_EXPIRY_CONFLICT: Final = CommandError(
     b"ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified"
@@ -87,31 +97,30 @@ def _condition_allows(condition: int, old_ms: int, new_ms: int) -> bool:
 # --- changes -------------------------------------------------------------------------------------
 
 
-def _propagate_selected_fields(call: Call) -> None:
+def _propagate_changed_fields(call: Call) -> None:
     for position in range(call.remembered_arg_count):
         call.propagate_arg(call.remembered_arg(position))
 
 
 def _record_field_deletion(call: Call, fields: HashValue) -> None:
-    """Record the deletion of the selected fields and propagate it as HDEL."""
+    """Record the deletion of the changed fields, if any, and propagate it as HDEL."""
+    if not call.remembered_arg_count:
+        return
     call.propagate_as(b"HDEL", 1 + call.remembered_arg_count)
     call.propagate_arg(call.arg(1))
-    _propagate_selected_fields(call)
+    _propagate_changed_fields(call)
     call.record_change(fields, b"hdel", call.remembered_arg_count)
     record_changed_field_names(call)
 
 
-def _record_expiry_change(
-    call: Call, fields: HashValue, expire_at_ms: int, is_expired: bool, is_due_sooner: bool
+def _record_new_expiry(
+    call: Call, fields: HashValue, expire_at_ms: int, is_due_sooner: bool
 ) -> None:
-    """Record and propagate the selected fields' new expiration time, or their deletion.
+    """Record and propagate the new expiration time of the changed fields, if any.
 
     `is_due_sooner` means that a field had an earlier time, so the hash is already scheduled.
     """
     if not call.remembered_arg_count:
-        return
-    if is_expired:
-        _record_field_deletion(call, fields)
         return
     # The conditions have already been checked, so only replicate the result.
     call.propagate_as(b"HPEXPIREAT", 4 + call.remembered_arg_count)
@@ -119,12 +128,25 @@ def _record_expiry_change(
     call.propagate_integer(expire_at_ms)
     call.propagate_literal(b"FIELDS")
     call.propagate_integer(call.remembered_arg_count)
-    _propagate_selected_fields(call)
-    is_first = not is_due_sooner and fields.is_earliest_expiry(expire_at_ms)
+    _propagate_changed_fields(call)
+    is_earliest = not is_due_sooner and fields.is_earliest_expiry(expire_at_ms)
     call.record_change(fields, b"hexpire", call.remembered_arg_count)
     record_changed_field_names(call)
-    if is_first:
+    if is_earliest:
         schedule_field_expiry(call, expire_at_ms)
+
+
+def _record_ttl_removal(call: Call, fields: HashValue) -> None:
+    """Record that the changed fields, if any, have lost their TTL, and propagate HPERSIST."""
+    if not call.remembered_arg_count:
+        return
+    call.propagate_as(b"HPERSIST", 3 + call.remembered_arg_count)
+    call.propagate_arg(call.arg(1))
+    call.propagate_literal(b"FIELDS")
+    call.propagate_integer(call.remembered_arg_count)
+    _propagate_changed_fields(call)
+    call.record_change(fields, b"hpersist", call.remembered_arg_count)
+    record_changed_field_names(call)
 
 
 def _is_already_expired(call: Call, expire_at_ms: int) -> bool:
@@ -135,19 +157,18 @@ def _is_already_expired(call: Call, expire_at_ms: int) -> bool:
 # --- setting TTLs ---------------------------------------------------------------------------------
 
 
-def _set_fields_expiry(call: Call, unit_ms: int, is_relative: bool) -> None:
+def _run_hexpire(call: Call, unit_ms: int, is_relative: bool) -> None:
     fields = hash_at(call, 1)
     expire_at_ms = parse_expire_time(call, 2, unit_ms, is_relative)
-    condition = 0
-    first = 0
+    condition = _NO_CONDITION
+    first = _FIELDS_NOT_FOUND
     end = 0
     has_conflict = False
-    is_due_sooner = False
     index = 3
     # The condition may also follow the fields, and may be repeated.
     while index < call.arg_count:
         if call.is_option(index, b"FIELDS"):
-            if first:
+            if first != _FIELDS_NOT_FOUND:
                 raise _FIELDS_KEYWORD_REPEATED_ERROR
             first = index + 2
             end = parse_hexpire_fields_end_index(call, index)
@@ -160,11 +181,18 @@ def _set_fields_expiry(call: Call, unit_ms: int, is_relative: bool) -> None:
             has_conflict = True
         condition = parsed_condition
         index += 1
-    if not first:
+    if first == _FIELDS_NOT_FOUND:
         raise _FIELDS_KEYWORD_MISSING_ERROR
     if has_conflict:
         raise _MULTIPLE_CONDITION_FLAGS
+    _expire_fields(call, fields, first, end, condition, expire_at_ms)
+
+
+def _expire_fields(
+    call: Call, fields: HashValue, first: int, end: int, condition: int, expire_at_ms: int
+) -> None:
     is_expired = _is_already_expired(call, expire_at_ms)
+    is_due_sooner = False
     call.reply_array(end - first)
     for index in range(first, end):
         old_ms = fields.field_expiry(call.arg(index))
@@ -172,17 +200,21 @@ def _set_fields_expiry(call: Call, unit_ms: int, is_relative: bool) -> None:
             call.reply_integer(NO_FIELD)
             continue
         if not _condition_allows(condition, old_ms, expire_at_ms):
-            call.reply_integer(0)
+            call.reply_integer(_REPLY_CONDITION_NOT_MET)
             continue
         call.remember_arg(index)
         if is_expired:
             fields.remove_field(call.arg(index))
-            call.reply_integer(2)
+            call.reply_integer(_REPLY_DELETED)
         else:
-            is_due_sooner = is_due_sooner or 0 <= old_ms < expire_at_ms
+            if old_ms != NO_TTL and old_ms < expire_at_ms:
+                is_due_sooner = True
             fields.set_field_expiry(call.arg(index), expire_at_ms)
-            call.reply_integer(1)
-    _record_expiry_change(call, fields, expire_at_ms, is_expired, is_due_sooner)
+            call.reply_integer(_REPLY_UPDATED)
+    if is_expired:
+        _record_field_deletion(call, fields)
+    else:
+        _record_new_expiry(call, fields, expire_at_ms, is_due_sooner)
 
 
 @command(f"HEXPIRE {_EXPIRE_SYNTAX.format('seconds')}", "write fast", UPDATE_KEY_SPECS)
@@ -190,7 +222,7 @@ def _set_fields_expiry(call: Call, unit_ms: int, is_relative: bool) -> None:
 @in_core
 def hexpire(call: Call) -> None:
     """Sets the time until fields expire, in seconds."""
-    _set_fields_expiry(call, unit_ms=1000, is_relative=True)
+    _run_hexpire(call, unit_ms=1000, is_relative=True)
 
 
 @command(f"HPEXPIRE {_EXPIRE_SYNTAX.format('milliseconds')}", "write fast", UPDATE_KEY_SPECS)
@@ -198,7 +230,7 @@ def hexpire(call: Call) -> None:
 @in_core
 def hpexpire(call: Call) -> None:
     """Sets the time until fields expire, in milliseconds."""
-    _set_fields_expiry(call, unit_ms=1, is_relative=True)
+    _run_hexpire(call, unit_ms=1, is_relative=True)
 
 
 @command(f"HEXPIREAT {_EXPIRE_SYNTAX.format('unix-time-seconds')}", "write fast", UPDATE_KEY_SPECS)
@@ -206,7 +238,7 @@ def hpexpire(call: Call) -> None:
 @in_core
 def hexpireat(call: Call) -> None:
     """Sets the expiry time of fields, as Unix time in seconds."""
-    _set_fields_expiry(call, unit_ms=1000, is_relative=False)
+    _run_hexpire(call, unit_ms=1000, is_relative=False)
 
 
 @command(
@@ -218,7 +250,7 @@ def hexpireat(call: Call) -> None:
 @in_core
 def hpexpireat(call: Call) -> None:
     """Sets the expiry time of fields, as Unix time in milliseconds."""
-    _set_fields_expiry(call, unit_ms=1, is_relative=False)
+    _run_hexpire(call, unit_ms=1, is_relative=False)
 
 
 # --- reading TTLs --------------------------------------------------------------------------------
@@ -231,9 +263,10 @@ def _reply_field_ttls(call: Call, base_ms: int, unit_ms: int) -> None:
     call.reply_array(call.arg_count - first)
     for index in range(first, call.arg_count):
         expire_at_ms = fields.field_expiry(call.arg(index))
-        if expire_at_ms >= 0:
-            expire_at_ms = (expire_at_ms - base_ms + unit_ms - 1) // unit_ms
-        call.reply_integer(expire_at_ms)
+        if expire_at_ms < 0:  # NO_FIELD or NO_TTL, which are also the replies.
+            call.reply_integer(expire_at_ms)
+        else:
+            call.reply_integer((expire_at_ms - base_ms + unit_ms - 1) // unit_ms)
 
 
 @command(f"HTTL {_FIELDS_SYNTAX}", "readonly fast", READ_KEY_SPECS)
@@ -271,11 +304,11 @@ def hpexpiretime(call: Call) -> None:
 def _persist_field(call: Call, fields: HashValue, index: int) -> int:
     """Remove a field's TTL and return the HPERSIST result code for it."""
     expire_at_ms = fields.field_expiry(call.arg(index))
-    if expire_at_ms < 0:
+    if expire_at_ms < 0:  # NO_FIELD or NO_TTL.
         return expire_at_ms
     fields.set_field_expiry(call.arg(index), NO_TTL)
     call.remember_arg(index)
-    return 1
+    return _REPLY_UPDATED
 
 
 @command(f"HPERSIST {_FIELDS_SYNTAX}", "write fast", UPDATE_KEY_SPECS)
@@ -306,6 +339,31 @@ def _reply_field_value(call: Call, fields: HashValue, index: int) -> bool:
     return True
 
 
+def _get_and_delete_fields(call: Call, fields: HashValue, first: int, end: int) -> None:
+    for index in range(first, end):
+        if _reply_field_value(call, fields, index):
+            fields.remove_field(call.arg(index))
+            call.remember_arg(index)
+    _record_field_deletion(call, fields)
+
+
+def _get_and_persist_fields(call: Call, fields: HashValue, first: int, end: int) -> None:
+    for index in range(first, end):
+        if _reply_field_value(call, fields, index):
+            _persist_field(call, fields, index)
+    _record_ttl_removal(call, fields)
+
+
+def _get_and_expire_fields(
+    call: Call, fields: HashValue, first: int, end: int, expire_at_ms: int
+) -> None:
+    for index in range(first, end):
+        if _reply_field_value(call, fields, index):
+            fields.set_field_expiry(call.arg(index), expire_at_ms)
+            call.remember_arg(index)
+    _record_new_expiry(call, fields, expire_at_ms, is_due_sooner=False)
+
+
 @command(f"HGETDEL {_FIELDS_SYNTAX}", "write fast", READ_DELETE_KEY_SPECS)
 @since("8.0.0", _PER_FIELD_COMPLEXITY)
 @in_core
@@ -314,12 +372,7 @@ def hgetdel(call: Call) -> None:
     fields = hash_at(call, 1)
     first = parse_fields_start_index(call)
     call.reply_array(call.arg_count - first)
-    for index in range(first, call.arg_count):
-        if _reply_field_value(call, fields, index):
-            fields.remove_field(call.arg(index))
-            call.remember_arg(index)
-    if call.remembered_arg_count:
-        _record_field_deletion(call, fields)
+    _get_and_delete_fields(call, fields, first, call.arg_count)
 
 
 @command(
@@ -339,20 +392,20 @@ def hgetex(call: Call) -> None:
     fields = hash_at(call, 1)
     expire_at_ms = NO_TTL
     persists = False
-    first = 0
+    first = _FIELDS_NOT_FOUND
     end = 0
     index = 2
     while index < call.arg_count:
         if call.is_option(index, b"FIELDS"):
-            if first:
+            if first != _FIELDS_NOT_FOUND:
                 raise _FIELDS_KEYWORD_REPEATED_ERROR
             first = index + 2
             end = parse_fields_end_index(call, index, 1)
             index = end
             continue
-        if not parse_expiry_unit(call, index) and not call.is_option(index, b"PERSIST"):
+        if not is_expiry_option(call, index) and not call.is_option(index, b"PERSIST"):
             call.raise_with_arg(b"ERR unknown argument: ", index)
-        if persists or expire_at_ms >= 0:
+        if persists or expire_at_ms != NO_TTL:
             raise _HGETEX_EXPIRY_CONFLICT
         if call.is_option(index, b"PERSIST"):
             persists = True
@@ -360,31 +413,18 @@ def hgetex(call: Call) -> None:
             expire_at_ms = parse_expiry_option(call, index)
             index += 1
         index += 1
-    if not first:
+    if first == _FIELDS_NOT_FOUND:
         raise _FIELDS_KEYWORD_MISSING_ERROR
-    is_expired = expire_at_ms >= 0 and _is_already_expired(call, expire_at_ms)
     call.reply_array(end - first)
-    for index in range(first, end):
-        if not _reply_field_value(call, fields, index):
-            continue
-        if persists:
-            _persist_field(call, fields, index)
-        elif expire_at_ms >= 0:
-            if is_expired:
-                fields.remove_field(call.arg(index))
-            else:
-                fields.set_field_expiry(call.arg(index), expire_at_ms)
-            call.remember_arg(index)
-    if not persists:
-        _record_expiry_change(call, fields, expire_at_ms, is_expired, is_due_sooner=False)
-    elif call.remembered_arg_count:
-        call.propagate_as(b"HPERSIST", 3 + call.remembered_arg_count)
-        call.propagate_arg(call.arg(1))
-        call.propagate_literal(b"FIELDS")
-        call.propagate_integer(call.remembered_arg_count)
-        _propagate_selected_fields(call)
-        call.record_change(fields, b"hpersist", call.remembered_arg_count)
-        record_changed_field_names(call)
+    if persists:
+        _get_and_persist_fields(call, fields, first, end)
+    elif expire_at_ms == NO_TTL:
+        for index in range(first, end):
+            _reply_field_value(call, fields, index)
+    elif _is_already_expired(call, expire_at_ms):
+        _get_and_delete_fields(call, fields, first, end)
+    else:
+        _get_and_expire_fields(call, fields, first, end, expire_at_ms)
 
 
 def _all_fields_meet_nx_or_xx(
@@ -413,25 +453,25 @@ def hsetex(call: Call) -> None:
     """Atomically sets fields and their expiry time."""
     expire_at_ms = NO_TTL
     keep_ttl = False
-    key_condition = 0
-    condition = 0
-    first = 0
+    key_condition = _NO_CONDITION
+    condition = _NO_CONDITION
+    first = _FIELDS_NOT_FOUND
     end = 0
     index = 2
     while index < call.arg_count:
         if call.is_option(index, b"FIELDS"):
-            if first:
+            if first != _FIELDS_NOT_FOUND:
                 raise _FIELDS_KEYWORD_REPEATED_ERROR
             first = index + 2
             end = parse_fields_end_index(call, index, 2)
             index = end
             continue
-        unit = parse_expiry_unit(call, index)
+        is_expiry = is_expiry_option(call, index)
         parsed_condition = _parse_condition(call, index)
-        if unit or call.is_option(index, b"KEEPTTL"):
-            if keep_ttl or expire_at_ms >= 0:
+        if is_expiry or call.is_option(index, b"KEEPTTL"):
+            if keep_ttl or expire_at_ms != NO_TTL:
                 raise _HSETEX_EXPIRY_CONFLICT
-            if unit:
+            if is_expiry:
                 expire_at_ms = parse_expiry_option(call, index)
                 index += 1
             else:
@@ -447,42 +487,63 @@ def hsetex(call: Call) -> None:
         else:
             call.raise_with_arg(b"ERR unknown argument: ", index)
         index += 1
-    if not first:
+    if first == _FIELDS_NOT_FOUND:
         raise _FIELDS_KEYWORD_MISSING_ERROR
     fields = hash_at(call, 1)
-    is_refused = key_condition != 0 and call.is_key_missing == (key_condition == _XX)
+    is_refused = key_condition != _NO_CONDITION and call.is_key_missing == (key_condition == _XX)
     if is_refused or not _all_fields_meet_nx_or_xx(call, fields, first, end, condition):
         call.reply_integer(0)
+        return
+    call.reply_integer(1)
+    if expire_at_ms == NO_TTL:
+        _set_fields(call, fields, first, end, keep_ttl)
+        call.record_change(fields, b"hset", call.remembered_arg_count)
+        record_changed_field_names(call)
+    elif _is_already_expired(call, expire_at_ms):
+        _set_and_delete_fields(call, fields, first, end)
     else:
-        _set_fields(call, fields, first, end, expire_at_ms, keep_ttl)
+        _set_and_expire_fields(call, fields, first, end, expire_at_ms)
 
 
-def _set_fields(
-    call: Call, fields: HashValue, first: int, end: int, expire_at_ms: int, keep_ttl: bool
-) -> None:
-    is_expired = expire_at_ms >= 0 and _is_already_expired(call, expire_at_ms)
+def _set_fields(call: Call, fields: HashValue, first: int, end: int, keep_ttl: bool) -> None:
     for index in range(first, end, 2):
         fields.set_field(call.arg(index), call.arg(index + 1), keep_ttl)
-        if expire_at_ms >= 0 and not is_expired:
-            fields.set_field_expiry(call.arg(index), expire_at_ms)
         call.remember_arg(index)
-    call.reply_integer(1)
-    # If the fields also get a TTL, the changes are counted below.
-    call.record_change(fields, b"hset", 0 if expire_at_ms >= 0 else call.remembered_arg_count)
+
+
+def _record_hset_event(call: Call, fields: HashValue) -> HashValue:
+    """Report the first of two events, and return the hash, which has to be opened again.
+
+    The changes are counted with the second event.
+    """
+    call.record_change(fields, b"hset", 0)
     record_changed_field_names(call)
-    if expire_at_ms < 0:
-        return
-    fields = hash_at(call, 1)
-    if is_expired:
-        for index in range(first, end, 2):
-            fields.remove_field(call.arg(index))
-        _record_field_deletion(call, fields)
-        return
-    call.propagate_as(b"HSETEX", end - first + 5)
+    return hash_at(call, 1)
+
+
+def _set_and_delete_fields(call: Call, fields: HashValue, first: int, end: int) -> None:
+    """Set fields that have already expired. Subscribers receive both `hset` and `hdel`."""
+    _set_fields(call, fields, first, end, keep_ttl=False)
+    fields = _record_hset_event(call, fields)
+    for index in range(first, end, 2):
+        fields.remove_field(call.arg(index))
+    _record_field_deletion(call, fields)
+
+
+def _set_and_expire_fields(
+    call: Call, fields: HashValue, first: int, end: int, expire_at_ms: int
+) -> None:
+    for index in range(first, end, 2):
+        fields.set_field(call.arg(index), call.arg(index + 1), keeps_ttl=False)
+        fields.set_field_expiry(call.arg(index), expire_at_ms)
+        call.remember_arg(index)
+    fields = _record_hset_event(call, fields)
+    keyword_index = first - 2  # FIELDS numfields
+    call.propagate_as(b"HSETEX", 3 + end - keyword_index)
     call.propagate_arg(call.arg(1))
     call.propagate_literal(b"PXAT")
     call.propagate_integer(expire_at_ms)
-    for index in range(first - 2, end):
+    for index in range(keyword_index, end):
         call.propagate_arg(call.arg(index))
     call.record_change(fields, b"hexpire", call.remembered_arg_count)
     record_changed_field_names(call)
