@@ -31,6 +31,8 @@ _DIRECTIONS_SYNTAX: Final = "wherefrom:oneof(LEFT|RIGHT) whereto:oneof(LEFT|RIGH
 _MOVE_COUNT_SYNTAX: Final = (
     "[how-many:block((COUNT count|EXACTLY exactly:integer) ordering:oneof(OBO|BULK))]"
 )
+#: The count of BLPOP and BRPOP, which return a single element instead of an array.
+_NO_COUNT: Final = 0
 _LPOP_ARITY_ERROR: Final = wrong_arity("lpop")
 _RPOP_ARITY_ERROR: Final = wrong_arity("rpop")
 
@@ -104,18 +106,18 @@ def _pop_from_first_nonempty(
 ) -> bool:
     """Pop from the first non-empty list and reply with its key and the elements.
 
-    Return False if all lists are empty. If `count` is 0, reply with a single element instead of an
-    array.
+    Return False if all lists are empty.
     """
+    has_count = count != _NO_COUNT
     for index in range(first_key, end):
         value = list_at(call, index)
         if value.size:
             number = min(count, value.size)
-            call.propagate_as(b"LPOP" if at_head else b"RPOP", 2 if count else 1)
+            call.propagate_as(b"LPOP" if at_head else b"RPOP", 2 if has_count else 1)
             call.propagate_arg(call.arg(index))
             call.reply_array(2)
             call.reply_bulk(call.arg(index))
-            if count:
+            if has_count:
                 call.propagate_integer(number)
                 _pop_several(call, value, number, at_head)
             else:
@@ -124,14 +126,16 @@ def _pop_from_first_nonempty(
     return False
 
 
-def _run_lmpop(call: Call, position: int) -> None:
-    """Read `numkeys key... end [COUNT count]`, and pop from the first list that exists."""
-    key_count = call.non_negative_int_arg(position)
+def _run_lmpop(call: Call, is_blocking: bool) -> None:
+    """Read `numkeys key... LEFT|RIGHT [COUNT count]`, and pop from the first list that exists."""
+    numkeys_index = 2 if is_blocking else 1  # The timeout comes first.
+    first_key = numkeys_index + 1
+    key_count = call.non_negative_int_arg(numkeys_index)
     if key_count < 1:
         raise NUMKEYS_NOT_POSITIVE
-    if key_count >= call.arg_count - position - 1:
+    if key_count >= call.arg_count - first_key:
         raise SYNTAX_ERROR
-    end = position + 1 + key_count
+    end = first_key + key_count
     at_head = _parse_is_left(call, end)
     count = 1
     if call.arg_count > end + 1:
@@ -142,9 +146,9 @@ def _run_lmpop(call: Call, position: int) -> None:
             raise COUNT_NOT_POSITIVE
         if call.arg_count > end + 3:
             raise SYNTAX_ERROR
-    if position == 2:
-        _pop_or_block(call, 3, end, 1, count, at_head)
-    elif not _pop_from_first_nonempty(call, 2, end, count, at_head):
+    if is_blocking:
+        _pop_or_block(call, first_key, end, timeout_index=1, count=count, at_head=at_head)
+    elif not _pop_from_first_nonempty(call, first_key, end, count, at_head):
         call.reply_null_array()
 
 
@@ -157,7 +161,7 @@ def _run_lmpop(call: Call, position: int) -> None:
 @in_core
 def lmpop(call: Call) -> None:
     """Removes and returns elements from the first non-empty list."""
-    _run_lmpop(call, 1)
+    _run_lmpop(call, is_blocking=False)
 
 
 # --- moving --------------------------------------------------------------------------------------
@@ -183,6 +187,7 @@ def _move_one_element(call: Call, from_left: bool, to_left: bool) -> bool:
 def _record_move_changes(
     call: Call, source: ListValue, target: ListValue, from_left: bool, to_left: bool, count: int
 ) -> None:
+    # `record_change` closes a list, so a source that is also the target must be opened again.
     is_same = source is target
     call.record_change(target, b"lpush" if to_left else b"rpush", 0)
     call.record_change(
@@ -210,11 +215,9 @@ def rpoplpush(call: Call) -> None:
         call.reply_null()
 
 
-def _run_lmovem(call: Call, options_index: int) -> bool:
-    """Run LMOVEM or BLMOVEM, whose options start at index `options_index`.
-
-    Return False if the source has too few elements.
-    """
+def _run_lmovem(call: Call, is_blocking: bool) -> bool:
+    """Run LMOVEM or BLMOVEM. Return False if the source has too few elements."""
+    options_index = 6 if is_blocking else 5  # The options follow the timeout.
     from_left = _parse_is_left(call, 3)
     to_left = _parse_is_left(call, 4)
     count = 1
@@ -232,39 +235,49 @@ def _run_lmovem(call: Call, options_index: int) -> bool:
         count = call.non_negative_int_arg(options_index + 1)
         if count < 1:
             raise COUNT_NOT_POSITIVE
-    if options_index == 6:
+    if is_blocking:
         call.timeout_arg_ms(5)  # An invalid timeout must fail before anything is moved.
     source = list_at(call, 1)
     if not source.size or (is_exact and source.size < count):
         return False
     target = list_at(call, 2)
     count = min(count, source.size)
-    _move_elements(call, source, target, count, from_left, to_left, keeps_order)
+    first = 0 if from_left else source.size - count
+    # Each push onto the head reverses the order, so BULK must push the last element first. OBO (one
+    # by one) pushes the elements in the order in which they would be popped.
+    last_goes_first: bool = to_left if keeps_order else not from_left
+    _move_elements(source, target, first, count, last_goes_first, to_left)
+    _reply_and_propagate_moved_elements(call, target, count, from_left, to_left)
+    _record_move_changes(call, source, target, from_left, to_left, count)
     return True
 
 
 def _move_elements(
-    call: Call,
     source: ListValue,
     target: ListValue,
+    first: int,
     count: int,
-    from_left: bool,
+    last_goes_first: bool,
     to_left: bool,
-    keeps_order: bool,
 ) -> None:
+    """Push the `count` elements from index `first` onto the target, and then remove them."""
     # Pushing onto the head of the source list itself shifts the remaining indexes.
-    shift = 1 if source is target and to_left else 0
-    first = 0 if from_left else source.size - count
-    is_backwards = from_left == (keeps_order and from_left == to_left)
-    size = 0
+    shift_per_push = 1 if source is target and to_left else 0
+    size_bytes = 0
     for index in range(first, first + count):
-        size += slice_length(source.at(index))
-    target.prepare_encoding(size, count)
-    for number in range(count):
-        index = first + count - 1 - number if is_backwards else first + number
-        target.push(source.at(index + number * shift), to_left)
+        size_bytes += slice_length(source.at(index))
+    target.prepare_encoding(size_bytes, count)
+    for pushed in range(count):
+        index = first + count - 1 - pushed if last_goes_first else first + pushed
+        target.push(source.at(index + pushed * shift_per_push), to_left)
     for _ in range(count):
-        source.remove_at(first + count * shift)
+        source.remove_at(first + count * shift_per_push)
+
+
+def _reply_and_propagate_moved_elements(
+    call: Call, target: ListValue, count: int, from_left: bool, to_left: bool
+) -> None:
+    """Reply with the target's `count` new elements, in their order in the target."""
     # Replicate the move as a pop and a push, which all versions support.
     call.propagate_as(b"LPOP" if from_left else b"RPOP", 2)
     call.propagate_arg(call.arg(1))
@@ -275,8 +288,8 @@ def _move_elements(
     first = 0 if to_left else target.size - count
     for number in range(count):
         call.reply_bulk(target.at(first + number))
+        # LPUSH reverses the order of its arguments.
         call.propagate_arg(target.at(count - 1 - number if to_left else first + number))
-    _record_move_changes(call, source, target, from_left, to_left, count)
 
 
 @command(
@@ -288,7 +301,7 @@ def _move_elements(
 @in_core
 def lmovem(call: Call) -> None:
     """Moves elements from one end of a list to one end of another, and returns them."""
-    if _run_lmovem(call, 5):
+    if _run_lmovem(call, is_blocking=False):
         return
     if call.arg_count > 5 and call.is_option(5, b"EXACTLY"):
         call.reply_null_array()
@@ -313,7 +326,7 @@ def _pop_or_block(
 def blpop(call: Call) -> None:
     """Removes and returns the first element of the first non-empty list, or waits for one."""
     last = call.arg_count - 1
-    _pop_or_block(call, first_key=1, end=last, timeout_index=last, count=0, at_head=True)
+    _pop_or_block(call, first_key=1, end=last, timeout_index=last, count=_NO_COUNT, at_head=True)
 
 
 @command("BRPOP key... timeout", "write blocking", _BLOCKING_POP_KEY_SPECS)
@@ -322,7 +335,7 @@ def blpop(call: Call) -> None:
 def brpop(call: Call) -> None:
     """Removes and returns the last element of the first non-empty list, or waits for one."""
     last = call.arg_count - 1
-    _pop_or_block(call, first_key=1, end=last, timeout_index=last, count=0, at_head=False)
+    _pop_or_block(call, first_key=1, end=last, timeout_index=last, count=_NO_COUNT, at_head=False)
 
 
 @command(
@@ -334,7 +347,7 @@ def brpop(call: Call) -> None:
 @in_core
 def blmpop(call: Call) -> None:
     """Removes and returns elements from the first non-empty list, or waits for some."""
-    _run_lmpop(call, 2)
+    _run_lmpop(call, is_blocking=True)
 
 
 def _move_or_block(call: Call, from_left: bool, to_left: bool) -> None:
@@ -342,7 +355,8 @@ def _move_or_block(call: Call, from_left: bool, to_left: bool) -> None:
     timeout_index = call.arg_count - 1
     timeout_ms = call.timeout_arg_ms(timeout_index)
     if _move_one_element(call, from_left, to_left):
-        call.propagate_as(b"RPOPLPUSH" if timeout_index == 3 else b"LMOVE", timeout_index - 1)
+        has_directions = call.arg_count > 4
+        call.propagate_as(b"LMOVE" if has_directions else b"RPOPLPUSH", timeout_index - 1)
         for index in range(1, timeout_index):
             call.propagate_arg(call.arg(index))
     elif call.client.may_block:
@@ -381,5 +395,5 @@ def brpoplpush(call: Call) -> None:
 @in_core
 def blmovem(call: Call) -> None:
     """Moves elements from one list to another and returns them, or waits for them."""
-    if not _run_lmovem(call, 6):
+    if not _run_lmovem(call, is_blocking=True):
         call.block(1, 2, call.timeout_arg_ms(5), ListValue)
