@@ -8,10 +8,11 @@ from typing import Final
 
 from ...slots.keyspec import key_range_spec, keynum_spec, single_key_spec
 from ..core import ZSetValue, in_core
-from ..core.call.call import Call, slice_length, slices_equal, substring
-from ..core.types.zsets import new_zset, parse_score_bound, reply_members, starts_with_byte, zset_at
+from ..core.call.call import Call, slices_equal
+from ..core.types.zsets import new_zset, reply_members, zset_at
 from ..dispatch.registry import READ_DELETE_KEY_SPECS, command_group, since
 from ..errors import COUNT_NOT_POSITIVE, MUST_BE_POSITIVE, NUMKEYS_NOT_POSITIVE, SYNTAX_ERROR
+from .arguments import is_exclusive_bound, parse_score_bound_arg
 
 command = command_group("sorted-set")
 
@@ -21,7 +22,8 @@ _MOVE_KEY_SPECS: Final = (
     single_key_spec(2, "RW", "UPDATE"),
 )
 _MIN_MAX_SYNTAX: Final = "where:oneof(MIN|MAX)"
-_EXCLUSIVE_BOUND_PREFIX: Final = 40
+#: The count of BZPOPMIN and BZPOPMAX, which return a single member instead of a nested array.
+_NO_COUNT: Final = 0
 
 
 def _parse_is_max(call: Call, index: int) -> bool:
@@ -95,16 +97,16 @@ def _pop_from_first_nonempty(
 ) -> bool:
     """Pop members from the first non-empty sorted set. Return False if all are empty.
 
-    The reply starts with the key. If `count` is 0, a single member follows instead of a nested
-    array.
+    The reply starts with the key.
     """
+    has_count = count != _NO_COUNT
     for index in range(first_key, end):
         zset = zset_at(call, index)
         if zset.size:
-            number = min(max(count, 1), zset.size)
-            call.propagate_as(b"ZPOPMAX" if is_max else b"ZPOPMIN", 2 if count else 1)
+            call.propagate_as(b"ZPOPMAX" if is_max else b"ZPOPMIN", 2 if has_count else 1)
             call.propagate_arg(call.arg(index))
-            if count:
+            if has_count:
+                number = min(count, zset.size)
                 call.propagate_integer(number)
                 call.reply_array(2)
                 call.reply_bulk(call.arg(index))
@@ -121,19 +123,21 @@ def _pop_from_first_nonempty(
     return False
 
 
-def _run_zmpop(call: Call, position: int) -> None:
+def _run_zmpop(call: Call, is_blocking: bool) -> None:
     """Parse `numkeys key... where [COUNT count]` and pop from the first non-empty set."""
-    key_count = call.non_negative_int_arg(position)
+    numkeys_index = 2 if is_blocking else 1  # The timeout comes first.
+    first_key = numkeys_index + 1
+    key_count = call.non_negative_int_arg(numkeys_index)
     if key_count < 1:
         raise NUMKEYS_NOT_POSITIVE
-    if key_count >= call.arg_count - position - 1:
+    if key_count >= call.arg_count - first_key:
         raise SYNTAX_ERROR
-    end = position + 1 + key_count
+    end = first_key + key_count
     is_max = _parse_is_max(call, end)
     count = _parse_count_option(call, end + 1)
-    if position == 2:
-        _pop_or_block(call, 3, end, 1, count, is_max)
-    elif not _pop_from_first_nonempty(call, 2, end, count, is_max):
+    if is_blocking:
+        _pop_or_block(call, first_key, end, timeout_index=1, count=count, is_max=is_max)
+    elif not _pop_from_first_nonempty(call, first_key, end, count, is_max):
         call.reply_null_array()
 
 
@@ -147,7 +151,7 @@ def _run_zmpop(call: Call, position: int) -> None:
 @in_core
 def zmpop(call: Call) -> None:
     """Removes and returns members from the first sorted set that is not empty."""
-    _run_zmpop(call, 1)
+    _run_zmpop(call, is_blocking=False)
 
 
 # --- moving members ------------------------------------------------------------------------------
@@ -214,23 +218,13 @@ def zmove(call: Call) -> None:
     if call.is_option(3, b"BYSCORE"):
         if call.arg_count < 6:
             raise SYNTAX_ERROR
-        low = call.arg(4)
-        high = call.arg(5)
-        low_score = parse_score_bound(
-            substring(low, 1, slice_length(low))
-            if starts_with_byte(low, _EXCLUSIVE_BOUND_PREFIX)
-            else low
-        )
-        high_score = parse_score_bound(
-            substring(high, 1, slice_length(high))
-            if starts_with_byte(high, _EXCLUSIVE_BOUND_PREFIX)
-            else high
-        )
+        low_score = parse_score_bound_arg(call, 4)
+        high_score = parse_score_bound_arg(call, 5)
         count = _parse_count_option(call, 6)
         source = zset_at(call, 1)
-        start = source.rank_of_score(low_score, starts_with_byte(low, _EXCLUSIVE_BOUND_PREFIX))
-        stop = source.rank_of_score(high_score, not starts_with_byte(high, _EXCLUSIVE_BOUND_PREFIX))
-        if call.arg_count == 6:
+        start = source.rank_of_score(low_score, is_exclusive_bound(call, 4))
+        stop = source.rank_of_score(high_score, not is_exclusive_bound(call, 5))
+        if call.arg_count == 6:  # Without COUNT, the whole range moves.
             count = source.size
         is_moved = _move_range(call, source, start, max(start, stop), count, is_max=False)
     else:
@@ -295,7 +289,7 @@ def _pop_or_block(
 def bzpopmin(call: Call) -> None:
     """Removes and returns the member with the lowest score, or waits for one."""
     last = call.arg_count - 1
-    _pop_or_block(call, first_key=1, end=last, timeout_index=last, count=0, is_max=False)
+    _pop_or_block(call, first_key=1, end=last, timeout_index=last, count=_NO_COUNT, is_max=False)
 
 
 @command("BZPOPMAX key... timeout", "write fast blocking", _BLOCKING_POP_KEY_SPECS)
@@ -304,7 +298,7 @@ def bzpopmin(call: Call) -> None:
 def bzpopmax(call: Call) -> None:
     """Removes and returns the member with the highest score, or waits for one."""
     last = call.arg_count - 1
-    _pop_or_block(call, first_key=1, end=last, timeout_index=last, count=0, is_max=True)
+    _pop_or_block(call, first_key=1, end=last, timeout_index=last, count=_NO_COUNT, is_max=True)
 
 
 @command(
@@ -317,7 +311,7 @@ def bzpopmax(call: Call) -> None:
 @in_core
 def bzmpop(call: Call) -> None:
     """Removes and returns members from the first non-empty sorted set, or waits for one."""
-    _run_zmpop(call, 2)
+    _run_zmpop(call, is_blocking=True)
 
 
 @command(

@@ -2,7 +2,10 @@
 
 A range is specified by rank, by score or lexicographically. Its bounds are validated before the key
 is looked up, so that errors have the same precedence as in Redis. The range is then converted to
-ranks, which all operations use.
+ranks, which all operations use: the `_select_*` functions store them in the set's
+`selected_start_rank` and `selected_stop_rank` (exclusive).
+
+`key`, `low` and `high` are the indexes of the arguments with the key and the two bounds.
 """
 
 from typing import Final
@@ -10,16 +13,10 @@ from typing import Final
 from ...slots.keyspec import single_key_spec
 from ..core import ZSetValue, in_core
 from ..core.call.call import Call, Slice, slice_length, substring
-from ..core.types.zsets import (
-    is_lex_below,
-    new_zset,
-    parse_score_bound,
-    reply_members,
-    starts_with_byte,
-    zset_at,
-)
+from ..core.types.zsets import is_lex_below, new_zset, reply_members, starts_with_byte, zset_at
 from ..dispatch.registry import DELETE_KEY_SPECS, READ_KEY_SPECS, command_group, since
 from ..errors import SYNTAX_ERROR, CommandError
+from .arguments import EXCLUSIVE_PREFIX, is_exclusive_bound, parse_score_bound_arg
 
 command = command_group("sorted-set")
 
@@ -40,8 +37,7 @@ _BY_RANK: Final = 1
 _BY_SCORE: Final = 2
 _BY_LEX: Final = 3
 
-#: ASCII codes of the prefixes of bounds: "(", "[", "+" and "-".
-_EXCLUSIVE_PREFIX: Final = 40
+#: ASCII codes of the other prefixes of lexicographical bounds: "[", "+" and "-".
 _INCLUSIVE_PREFIX: Final = 91
 _LEX_PLUS_INFINITY_BYTE: Final = 43
 _LEX_MINUS_INFINITY_BYTE: Final = 45
@@ -54,14 +50,6 @@ def _strip_bound_prefix(text: Slice) -> Slice:
     return substring(text, 1, slice_length(text))
 
 
-def _parse_score_bound(call: Call, index: int) -> float:
-    """Parse the number in a score bound."""
-    text = call.arg(index)
-    return parse_score_bound(
-        _strip_bound_prefix(text) if starts_with_byte(text, _EXCLUSIVE_PREFIX) else text
-    )
-
-
 def _is_infinite_lex_bound(text: Slice) -> bool:
     return starts_with_byte(text, _LEX_PLUS_INFINITY_BYTE) or starts_with_byte(
         text, _LEX_MINUS_INFINITY_BYTE
@@ -71,7 +59,7 @@ def _is_infinite_lex_bound(text: Slice) -> bool:
 def _validate_lex_bound(call: Call, index: int) -> None:
     """Validate a lexicographical bound: `-`, `+`, `(string` or `[string`."""
     text = call.arg(index)
-    if starts_with_byte(text, _EXCLUSIVE_PREFIX) or starts_with_byte(text, _INCLUSIVE_PREFIX):
+    if starts_with_byte(text, EXCLUSIVE_PREFIX) or starts_with_byte(text, _INCLUSIVE_PREFIX):
         return
     if not _is_infinite_lex_bound(text):
         raise _BAD_LEX_BOUND
@@ -85,7 +73,7 @@ def _is_within_lex_min(call: Call, index: int, member_rank: int, zset: ZSetValue
     text = call.arg(index)
     if _is_infinite_lex_bound(text):
         return starts_with_byte(text, _LEX_MINUS_INFINITY_BYTE)
-    is_exclusive = starts_with_byte(text, _EXCLUSIVE_PREFIX)
+    is_exclusive = starts_with_byte(text, EXCLUSIVE_PREFIX)
     return not is_lex_below(zset.member_at(member_rank), _strip_bound_prefix(text), is_exclusive)
 
 
@@ -94,7 +82,7 @@ def _is_within_lex_max(call: Call, index: int, member_rank: int, zset: ZSetValue
     text = call.arg(index)
     if _is_infinite_lex_bound(text):
         return starts_with_byte(text, _LEX_PLUS_INFINITY_BYTE)
-    is_inclusive: bool = not starts_with_byte(text, _EXCLUSIVE_PREFIX)
+    is_inclusive: bool = not starts_with_byte(text, EXCLUSIVE_PREFIX)
     return is_lex_below(zset.member_at(member_rank), _strip_bound_prefix(text), is_inclusive)
 
 
@@ -106,7 +94,7 @@ def _lex_bound_rank(call: Call, index: int, zset: ZSetValue, is_upper: bool) -> 
     if starts_with_byte(text, _LEX_PLUS_INFINITY_BYTE):
         return zset.size
     return zset.rank_of_lex(
-        _strip_bound_prefix(text), starts_with_byte(text, _EXCLUSIVE_PREFIX) != is_upper
+        _strip_bound_prefix(text), starts_with_byte(text, EXCLUSIVE_PREFIX) != is_upper
     )
 
 
@@ -144,49 +132,53 @@ def _select_lex_range_linearly(
     zset.select_rank_range(start, stop)
 
 
-def _select_range(call: Call, key: int, first: int, kind: int, is_reversed: bool) -> ZSetValue:
-    """Look up a sorted set and select the range whose bounds start at index `first`.
-
-    The range is stored as ranks in the `start` and `stop` attributes of the returned set.
-    """
-    # In a reversed range, the upper bound comes first.
-    low = first + 1 if is_reversed and kind != _BY_RANK else first
-    high = 2 * first + 1 - low
-    start = 0
-    stop = 0
-    low_score = 0.0
-    high_score = 0.0
-    if kind == _BY_SCORE:
-        low_score = _parse_score_bound(call, low)
-        high_score = _parse_score_bound(call, high)
-    elif kind == _BY_LEX:
-        _validate_lex_bound(call, low)
-        _validate_lex_bound(call, high)
-    else:
-        start = call.int_arg(low)
-        stop = call.int_arg(high)
+def _select_by_lex(call: Call, key: int, low: int, high: int, is_reversed: bool) -> ZSetValue:
+    _validate_lex_bound(call, low)
+    _validate_lex_bound(call, high)
     zset = zset_at(call, key)
-    size = zset.size
-    if kind == _BY_SCORE:
-        start = zset.rank_of_score(low_score, starts_with_byte(call.arg(low), _EXCLUSIVE_PREFIX))
-        stop = zset.rank_of_score(
-            high_score, not starts_with_byte(call.arg(high), _EXCLUSIVE_PREFIX)
-        )
-    elif kind == _BY_LEX:
-        if zset.is_compact:
-            _select_lex_range_linearly(call, low, high, zset, is_reversed)
-            return zset
+    if zset.is_compact:
+        _select_lex_range_linearly(call, low, high, zset, is_reversed)
+    else:
         start = _lex_bound_rank(call, low, zset, is_upper=False)
         stop = _lex_bound_rank(call, high, zset, is_upper=True)
-    else:
-        start = max(start + size, 0) if start < 0 else min(start, size)
-        stop = min(stop + size if stop < 0 else stop, size - 1) + 1
-        if is_reversed:
-            low = size - stop
-            stop = size - start
-            start = low
+        zset.select_rank_range(start, max(start, stop))
+    return zset
+
+
+def _select_by_score(call: Call, key: int, low: int, high: int) -> ZSetValue:
+    low_score = parse_score_bound_arg(call, low)
+    high_score = parse_score_bound_arg(call, high)
+    zset = zset_at(call, key)
+    start = zset.rank_of_score(low_score, is_exclusive_bound(call, low))
+    stop = zset.rank_of_score(high_score, not is_exclusive_bound(call, high))
     zset.select_rank_range(start, max(start, stop))
     return zset
+
+
+def _select_by_rank(call: Call, key: int, is_reversed: bool) -> ZSetValue:
+    """Select the ranks that follow the key. If reversed, they count from the highest score."""
+    first_rank = call.int_arg(key + 1)
+    last_rank = call.int_arg(key + 2)
+    zset = zset_at(call, key)
+    size = zset.size
+    start = max(first_rank + size, 0) if first_rank < 0 else min(first_rank, size)
+    stop = min(last_rank + size if last_rank < 0 else last_rank, size - 1) + 1
+    if is_reversed:
+        start, stop = size - stop, size - start
+    zset.select_rank_range(start, max(start, stop))
+    return zset
+
+
+def _select_range(call: Call, key: int, kind: int, is_reversed: bool) -> ZSetValue:
+    """Select the range whose bounds follow the key."""
+    if kind == _BY_RANK:
+        return _select_by_rank(call, key, is_reversed)
+    # In a reversed range, the upper bound comes first.
+    low = key + 2 if is_reversed else key + 1
+    high = key + 1 if is_reversed else key + 2
+    if kind == _BY_SCORE:
+        return _select_by_score(call, key, low, high)
+    return _select_by_lex(call, key, low, high, is_reversed)
 
 
 def _apply_limit(zset: ZSetValue, offset: int, limit: int, is_reversed: bool) -> None:
@@ -211,14 +203,14 @@ def _apply_limit(zset: ZSetValue, offset: int, limit: int, is_reversed: bool) ->
 # --- returning -----------------------------------------------------------------------------------
 
 
-def _run_zrange(call: Call, first: int, kind: int, is_reversed: bool) -> None:
-    """Reply with the range whose bounds start at `first`, or store it for ZRANGESTORE."""
-    stores = first == 3
+def _run_zrange(call: Call, kind: int, is_reversed: bool, stores: bool) -> None:
+    """Reply with a range, or store it for ZRANGESTORE."""
+    key = 2 if stores else 1  # The destination comes first.
     allows_rev = kind == _RANGE_KIND_FROM_OPTIONS
     with_scores: bool = False
     offset = 0
     limit = -1
-    index = first + 2
+    index = key + 3
     while index < call.arg_count:
         if not stores and call.is_option(index, b"WITHSCORES"):
             with_scores = True
@@ -241,7 +233,7 @@ def _run_zrange(call: Call, first: int, kind: int, is_reversed: bool) -> None:
         raise _LIMIT_WITH_RANK_RANGE
     if with_scores and kind == _BY_LEX:
         raise _WITHSCORES_WITH_BYLEX
-    zset = _select_range(call, first - 1, first, kind, is_reversed)
+    zset = _select_range(call, key, kind, is_reversed)
     if kind != _BY_RANK and (offset or limit >= 0):
         _apply_limit(zset, offset, limit, is_reversed)
     if stores:
@@ -288,7 +280,7 @@ def _store_range(call: Call, zset: ZSetValue, is_reversed: bool) -> None:
 @in_core
 def zrange(call: Call) -> None:
     """Returns the members in a range of ranks, scores or members."""
-    _run_zrange(call, 2, _RANGE_KIND_FROM_OPTIONS, is_reversed=False)
+    _run_zrange(call, _RANGE_KIND_FROM_OPTIONS, is_reversed=False, stores=False)
 
 
 @command("ZREVRANGE key start stop [WITHSCORES]", "readonly", READ_KEY_SPECS)
@@ -296,7 +288,7 @@ def zrange(call: Call) -> None:
 @in_core
 def zrevrange(call: Call) -> None:
     """Returns the members in a range of ranks, starting from the highest score."""
-    _run_zrange(call, 2, _BY_RANK, is_reversed=True)
+    _run_zrange(call, _BY_RANK, is_reversed=True, stores=False)
 
 
 @command("ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]", "readonly", READ_KEY_SPECS)
@@ -304,7 +296,7 @@ def zrevrange(call: Call) -> None:
 @in_core
 def zrangebyscore(call: Call) -> None:
     """Returns the members in a range of scores."""
-    _run_zrange(call, 2, _BY_SCORE, is_reversed=False)
+    _run_zrange(call, _BY_SCORE, is_reversed=False, stores=False)
 
 
 @command(
@@ -318,7 +310,7 @@ def zrangebyscore(call: Call) -> None:
 @in_core
 def zrevrangebyscore(call: Call) -> None:
     """Returns the members in a range of scores, in descending order."""
-    _run_zrange(call, 2, _BY_SCORE, is_reversed=True)
+    _run_zrange(call, _BY_SCORE, is_reversed=True, stores=False)
 
 
 @command("ZRANGEBYLEX key min:string max:string [LIMIT offset count]", "readonly", READ_KEY_SPECS)
@@ -326,7 +318,7 @@ def zrevrangebyscore(call: Call) -> None:
 @in_core
 def zrangebylex(call: Call) -> None:
     """Returns the members in a lexicographical range."""
-    _run_zrange(call, 2, _BY_LEX, is_reversed=False)
+    _run_zrange(call, _BY_LEX, is_reversed=False, stores=False)
 
 
 @command(
@@ -340,7 +332,7 @@ def zrangebylex(call: Call) -> None:
 @in_core
 def zrevrangebylex(call: Call) -> None:
     """Returns the members in a lexicographical range, in reverse order."""
-    _run_zrange(call, 2, _BY_LEX, is_reversed=True)
+    _run_zrange(call, _BY_LEX, is_reversed=True, stores=False)
 
 
 @command(
@@ -353,7 +345,7 @@ def zrevrangebylex(call: Call) -> None:
 @in_core
 def zrangestore(call: Call) -> None:
     """Stores a range of members in another sorted set."""
-    _run_zrange(call, 3, _RANGE_KIND_FROM_OPTIONS, is_reversed=False)
+    _run_zrange(call, _RANGE_KIND_FROM_OPTIONS, is_reversed=False, stores=True)
 
 
 # --- counting and removing -----------------------------------------------------------------------
@@ -364,7 +356,7 @@ def zrangestore(call: Call) -> None:
 @in_core
 def zcount(call: Call) -> None:
     """Counts the members in a range of scores."""
-    zset = _select_range(call, 1, 2, _BY_SCORE, is_reversed=False)
+    zset = _select_by_score(call, key=1, low=2, high=3)
     call.reply_integer(zset.selected_stop_rank - zset.selected_start_rank)
 
 
@@ -373,23 +365,17 @@ def zcount(call: Call) -> None:
 @in_core
 def zlexcount(call: Call) -> None:
     """Counts the members in a lexicographical range."""
-    zset = _select_range(call, 1, 2, _BY_LEX, is_reversed=False)
+    zset = _select_by_lex(call, key=1, low=2, high=3, is_reversed=False)
     call.reply_integer(zset.selected_stop_rank - zset.selected_start_rank)
 
 
-def _remove_range(call: Call, kind: int) -> None:
-    zset = _select_range(call, 1, 2, kind, is_reversed=False)
+def _remove_selected_range(call: Call, zset: ZSetValue, event: bytes) -> None:
     count = zset.selected_stop_rank - zset.selected_start_rank
     call.reply_integer(count)
     if not count:
         return
     zset.remove_rank_range(zset.selected_start_rank, zset.selected_stop_rank)
-    if kind == _BY_SCORE:
-        call.record_change(zset, b"zremrangebyscore", count)
-    else:
-        call.record_change(
-            zset, b"zremrangebyrank" if kind == _BY_RANK else b"zremrangebylex", count
-        )
+    call.record_change(zset, event, count)
 
 
 @command("ZREMRANGEBYRANK key start stop", "write", DELETE_KEY_SPECS)
@@ -397,7 +383,8 @@ def _remove_range(call: Call, kind: int) -> None:
 @in_core
 def zremrangebyrank(call: Call) -> None:
     """Removes the members in a range of ranks; returns their number."""
-    _remove_range(call, _BY_RANK)
+    zset = _select_by_rank(call, key=1, is_reversed=False)
+    _remove_selected_range(call, zset, b"zremrangebyrank")
 
 
 @command("ZREMRANGEBYSCORE key min max", "write", DELETE_KEY_SPECS)
@@ -405,7 +392,8 @@ def zremrangebyrank(call: Call) -> None:
 @in_core
 def zremrangebyscore(call: Call) -> None:
     """Removes the members in a range of scores; returns their number."""
-    _remove_range(call, _BY_SCORE)
+    zset = _select_by_score(call, key=1, low=2, high=3)
+    _remove_selected_range(call, zset, b"zremrangebyscore")
 
 
 @command("ZREMRANGEBYLEX key min:string max:string", "write", DELETE_KEY_SPECS)
@@ -413,4 +401,5 @@ def zremrangebyscore(call: Call) -> None:
 @in_core
 def zremrangebylex(call: Call) -> None:
     """Removes the members in a lexicographical range; returns their number."""
-    _remove_range(call, _BY_LEX)
+    zset = _select_by_lex(call, key=1, low=2, high=3, is_reversed=False)
+    _remove_selected_range(call, zset, b"zremrangebylex")
