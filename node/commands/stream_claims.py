@@ -2,6 +2,10 @@
 
 Replicas never evaluate idle times. Instead, they receive one XCLAIM with FORCE per entry, which
 carries its new owner, delivery time and delivery count.
+
+XNACK assigns an entry to the group's `xnack_placeholder`, a consumer that clients never see. The
+*current pending entry* is the one that `group.select_pending` or `group.next_pending` has found
+last. Its data is in the group's `current_*` attributes.
 """
 
 from typing import Final
@@ -41,6 +45,16 @@ from .stream_support import (
 command = command_group("stream")
 
 _XNACK_IDS_MAX: Final = 2**31 - 1
+
+#: The value of `given_deliveries` without RETRYCOUNT. XCLAIM treats all negative counts like this.
+_NO_RETRYCOUNT: Final = -1
+
+#: What XCLAIM does with one of its IDs.
+_SKIP: Final = 0
+_DROP_DELETED_ENTRY: Final = 1
+_CLAIM_PENDING_ENTRY: Final = 2
+_FORCE_NEW_PENDING_ENTRY: Final = 3
+_XCLAIM_FIRST_ID_INDEX: Final = 5
 
 _AUTOCLAIM_COUNT_DEFAULT: Final = 100
 _AUTOCLAIM_COUNT_MAX: Final = (2**63 - 1) // 16
@@ -157,13 +171,13 @@ def xclaim(call: Call) -> None:
     stream = _open_stream(call)
     group = require_group(call, stream)
     idle_min_ms: int = _parse_integer(call, 4, b"min-idle-time argument for XCLAIM")
-    end: int = _end_of_ids(call, 5)
+    ids_end: int = _end_of_ids(call, _XCLAIM_FIRST_ID_INDEX)
     time_ms: int = call.now_ms
-    given_deliveries: int = -1
+    given_deliveries: int = _NO_RETRYCOUNT
     last_id: StreamId = 0
     is_forced: bool = False
     only_ids: bool = False
-    index: int = end
+    index: int = ids_end
     while index < call.arg_count:
         has_more: bool = index + 1 < call.arg_count
         if call.is_option(index, b"FORCE"):
@@ -188,43 +202,93 @@ def xclaim(call: Call) -> None:
         index += 1
     if not 0 <= time_ms <= call.now_ms:
         time_ms = call.now_ms  # The client's clock may be ahead of ours.
-    # As in Redis, a new last ID is a separate change, unless a consumer's entry changes too.
-    must_propagate_position: bool = last_id > group.last_id
-    if must_propagate_position:
+    _run_xclaim(
+        call,
+        stream,
+        group,
+        ids_end=ids_end,
+        idle_min_ms=idle_min_ms,
+        time_ms=time_ms,
+        given_deliveries=given_deliveries,
+        last_id=last_id,
+        is_forced=is_forced,
+        only_ids=only_ids,
+    )
+
+
+def _run_xclaim(
+    call: Call,
+    stream: StreamValue,
+    group: ConsumerGroup,
+    ids_end: int,
+    idle_min_ms: int,
+    time_ms: int,
+    given_deliveries: int,
+    last_id: StreamId,
+    is_forced: bool,
+    only_ids: bool,
+) -> None:
+    advances_group: bool = last_id > group.last_id
+    if advances_group:
         group.last_id = last_id
     consumer = group.xnack_placeholder
-    is_new: bool = False
+    is_new_consumer: bool = False
     if not _is_replicated_xnack(call, group, time_ms):
-        is_new = consumer_at(call, group, 3) is None
+        is_new_consumer = consumer_at(call, group, 3) is None
         consumer = _claiming_consumer(call, stream, group)
     reply_start: int = call.reply_position()
-    count: int = 0
-    for index in range(5, end):
+    claimed_count: int = 0
+    has_changed_consumer_entry: bool = False
+    for index in range(_XCLAIM_FIRST_ID_INDEX, ids_end):
         entry_id: StreamId = parse_stream_id(call.arg(index))
-        is_pending: bool = group.select_pending(entry_id)
-        # Unlike XCLAIM, XNACK keeps a pending entry whose stream entry was deleted.
-        if not (stream.has_entry(entry_id) or (is_pending and consumer.is_xnack_placeholder)):
-            if is_pending:
-                must_propagate_position &= group.current_entry_owner.is_xnack_placeholder
-                _drop_deleted_entry(call, stream, group)
-            continue
-        if not (_is_idle(call, group, idle_min_ms) if is_pending else is_forced):
-            continue
-        deliveries: int = group.current_delivery_count if is_pending else 1
-        if given_deliveries >= 0:
-            deliveries = given_deliveries
-        elif not only_ids:
-            deliveries = increment_delivery_count(deliveries)
-        _reply_claimed_entry(call, stream, entry_id, only_ids)
-        _claim_entry(call, stream, group, entry_id, consumer, time_ms, deliveries)
-        must_propagate_position &= consumer.is_xnack_placeholder
-        count += 1
-    call.wrap_replies_in_array(reply_start, count)
-    if must_propagate_position:
+        action = _choose_action(call, stream, group, entry_id, consumer, idle_min_ms, is_forced)
+        if action == _DROP_DELETED_ENTRY:
+            if not group.current_entry_owner.is_xnack_placeholder:
+                has_changed_consumer_entry = True
+            _drop_deleted_entry(call, stream, group)
+        elif action != _SKIP:
+            old_deliveries = group.current_delivery_count if action == _CLAIM_PENDING_ENTRY else 1
+            deliveries = _deliveries_after_claim(old_deliveries, given_deliveries, only_ids)
+            _reply_claimed_entry(call, stream, entry_id, only_ids)
+            _claim_entry(call, stream, group, entry_id, consumer, time_ms, deliveries)
+            if not consumer.is_xnack_placeholder:
+                has_changed_consumer_entry = True
+            claimed_count += 1
+    call.wrap_replies_in_array(reply_start, claimed_count)
+    # The XCLAIM that replicates a consumer's entry also carries the group's last ID and creates the
+    # consumer. Without one, each of these changes needs its own command.
+    if advances_group and not has_changed_consumer_entry:
         propagate_group_position(call, 1, group)
         call.record_change_ignoring_watch(1, b"", 1)
-    if is_new and not count:
+    if is_new_consumer and not claimed_count:
         propagate_new_consumer(call, 1, 2)
+
+
+def _choose_action(
+    call: Call,
+    stream: StreamValue,
+    group: ConsumerGroup,
+    entry_id: StreamId,
+    consumer: Consumer,
+    idle_min_ms: int,
+    is_forced: bool,
+) -> int:
+    """Return what XCLAIM does with an ID. If the ID is pending, it becomes the current entry."""
+    is_pending: bool = group.select_pending(entry_id)
+    exists: bool = stream.has_entry(entry_id)
+    if not is_pending:
+        return _FORCE_NEW_PENDING_ENTRY if is_forced and exists else _SKIP
+    # Unlike XCLAIM, XNACK keeps a pending entry whose stream entry was deleted.
+    if not exists and not consumer.is_xnack_placeholder:
+        return _DROP_DELETED_ENTRY
+    return _CLAIM_PENDING_ENTRY if _is_idle(call, group, idle_min_ms) else _SKIP
+
+
+def _deliveries_after_claim(old_deliveries: int, given_deliveries: int, only_ids: bool) -> int:
+    """Return an entry's new delivery count. A claim with JUSTID doesn't count as a delivery."""
+    if given_deliveries >= 0:
+        return given_deliveries
+    return old_deliveries if only_ids else increment_delivery_count(old_deliveries)
 
 
 @command(
@@ -254,7 +318,7 @@ def xautoclaim(call: Call) -> None:
         index += 1
     stream = _open_stream(call)
     group = require_group(call, stream)
-    is_new: bool = consumer_at(call, group, 3) is None
+    is_new_consumer: bool = consumer_at(call, group, 3) is None
     consumer = _claiming_consumer(call, stream, group)
     claimed: list[StreamId] = []
     deleted: list[StreamId] = []
@@ -263,16 +327,15 @@ def xautoclaim(call: Call) -> None:
     while attempts and len(claimed) + len(deleted) < limit and group.next_pending():
         attempts -= 1
         entry_id: StreamId = group.current_pending_id
-        deliveries: int = group.current_delivery_count
+        old_deliveries: int = group.current_delivery_count
         if not stream.has_entry(entry_id):
             _drop_deleted_entry(call, stream, group)
             deleted.append(entry_id)
         elif _is_idle(call, group, idle_min_ms):
-            if not only_ids:
-                deliveries = increment_delivery_count(deliveries)
+            deliveries = _deliveries_after_claim(old_deliveries, _NO_RETRYCOUNT, only_ids)
             _claim_entry(call, stream, group, entry_id, consumer, call.now_ms, deliveries)
             claimed.append(entry_id)
-    if is_new and not claimed:
+    if is_new_consumer and not claimed:
         propagate_new_consumer(call, 1, 2)
     call.reply_array(3)
     reply_id(call, group.current_pending_id if group.next_pending() else 0)
@@ -300,7 +363,7 @@ def xnack(call: Call) -> None:
     if not (is_silent or call.is_option(3, b"FAIL") or call.is_option(3, b"FATAL")):
         raise CommandError(b"ERR mode must be SILENT, FAIL, or FATAL")
     # The highest delivery count marks entries that no consumer can process.
-    given_deliveries: int = INTEGER_MAXIMUM if call.is_option(3, b"FATAL") else -1
+    given_deliveries: int = INTEGER_MAXIMUM if call.is_option(3, b"FATAL") else _NO_RETRYCOUNT
     is_forced: bool = False
     first: int = 0
     id_count: int = 0
