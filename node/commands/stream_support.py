@@ -46,19 +46,18 @@ def no_such_group_error(key: bytes, name: bytes) -> Exception:
     )
 
 
-def get_or_create_consumer(
+def touch_or_create_consumer(
     db: Database, key: bytes, stream: StreamValue, group: ConsumerGroup, name: bytes
-) -> tuple[Consumer, bool]:
-    """Get or create a consumer, update its seen time, and return (consumer, created)."""
+) -> None:
+    """Update a consumer's seen time. If it is missing, create it, and propagate that."""
     now_ms = db.clock.now_ms
     consumer = group.consumers.get(name)
     if consumer is not None:
         consumer.seen_time_ms = now_ms
-        return consumer, False
-    created = stream.create_consumer(group, name, now_ms)
-    assert created is not None
+        return
+    stream.create_consumer(group, name, now_ms)
     record_group_change(db, key, b"xgroup-createconsumer")
-    return created, True
+    db.effects.propagate_instead(db.index, [b"XGROUP", b"CREATECONSUMER", key, group.name, name])
 
 
 def record_group_change(db: Database, key: bytes, event: bytes = b"", count: int = 1) -> None:
@@ -119,8 +118,3 @@ def propagate_new_consumer(call: Call, key_index: int, group_index: int) -> None
     call.propagate_arg(call.arg(key_index))
     call.propagate_arg(call.arg(group_index))
     call.propagate_arg(call.arg(group_index + 1))
-
-
-def build_createconsumer_command(key: bytes, group: ConsumerGroup, name: bytes) -> list[bytes]:
-    """Return the command that replicates a consumer with no pending entries."""
-    return [b"XGROUP", b"CREATECONSUMER", key, group.name, name]

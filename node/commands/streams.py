@@ -46,11 +46,18 @@ _TRIMMED_MARKER: Final = b"0-00"
 
 #: The maximum size of all fields and values of an entry.
 _ENTRY_BYTES_MAX: Final = 1 << 30
+#: The values of `trim_strategy`.
+_NO_TRIMMING: Final = 0
 _MAXLEN: Final = 1
 _MINID: Final = 2
+#: The values of `pending_reference_policy`. KEEPREF, the default, keeps trimmed entries in the
+#: groups' pending lists, DELREF removes them, and ACKED only trims what no group still needs.
+_NO_POLICY: Final = 0
 _KEEPREF: Final = 1
 _DELREF: Final = 2
 _POLICY_ACKED: Final = 3
+#: The value of `trim_limit` without LIMIT. `LIMIT 0` means unlimited.
+_NO_LIMIT_OPTION: Final = -1
 #: Limits on the number of nodes or entries that one approximate trim deletes.
 _APPROX_TRIM_NODES_MAX: Final = 100
 _APPROX_TRIM_ENTRIES_DEFAULT: Final = 10_000
@@ -114,7 +121,10 @@ def _parse_xadd_xtrim_options(call: Call, is_xadd: bool) -> StreamOptions:
             options.trim_limit = call.int_arg(position)
             if options.trim_limit < 0:
                 raise _LIMIT_NEGATIVE
-        elif options.pending_reference_policy == 0 and _parse_reference_policy(call, position) > 0:
+        elif (
+            options.pending_reference_policy == _NO_POLICY
+            and _parse_reference_policy(call, position) != _NO_POLICY
+        ):
             options.pending_reference_policy = _parse_reference_policy(call, position)
         elif is_xadd and call.is_option(position, b"NOMKSTREAM"):
             options.may_create_stream = False
@@ -126,17 +136,17 @@ def _parse_xadd_xtrim_options(call: Call, is_xadd: bool) -> StreamOptions:
         else:
             raise SYNTAX_ERROR
         position += 1
-    options.id_or_first_key_index = position
+    options.id_index = position
     _validate_trim_options(options, is_xadd)
     return options
 
 
 def _validate_trim_options(options: StreamOptions, is_xadd: bool) -> None:
-    if options.trim_limit > 0 and options.trim_strategy == 0:
+    if options.trim_limit > 0 and options.trim_strategy == _NO_TRIMMING:
         raise _LIMIT_WITHOUT_TRIM_ERROR
-    if not is_xadd and options.trim_strategy == 0:
+    if not is_xadd and options.trim_strategy == _NO_TRIMMING:
         raise _TRIM_STRATEGY_MISSING
-    if options.trim_limit >= 0 and not options.is_approximate:
+    if options.trim_limit != _NO_LIMIT_OPTION and not options.is_approximate:
         raise _LIMIT_WITH_EXACT_TRIM
 
 
@@ -145,7 +155,7 @@ def _parse_reference_policy(call: Call, position: int) -> int:
         return _KEEPREF
     if call.is_option(position, b"DELREF"):
         return _DELREF
-    return _POLICY_ACKED if call.is_option(position, b"ACKED") else 0
+    return _POLICY_ACKED if call.is_option(position, b"ACKED") else _NO_POLICY
 
 
 def _is_idmp_option(call: Call, position: int) -> bool:
@@ -173,7 +183,7 @@ def _parse_idmp_option(call: Call, options: StreamOptions, position: int) -> int
 
 def _parse_trim_threshold(call: Call, options: StreamOptions, position: int) -> int:
     """Parse `MAXLEN|MINID [=|~] threshold` and return the position of the threshold."""
-    if options.trim_strategy > 0:
+    if options.trim_strategy != _NO_TRIMMING:
         raise _MAXLEN_MINID_CONFLICT
     options.trim_strategy = _MAXLEN if call.is_option(position, b"MAXLEN") else _MINID
     position += 1
@@ -199,7 +209,7 @@ def _trim(call: Call, stream: StreamValue, options: StreamOptions) -> int:
     if options.pending_reference_policy == _POLICY_ACKED:
         return _trim_acknowledged(call, stream, options)
     limit = max(options.trim_limit, 0)
-    if options.trim_limit < 0 and options.is_approximate:
+    if options.trim_limit == _NO_LIMIT_OPTION and options.is_approximate:
         entries = stream.limits.stream_node_max_entries
         limit = _APPROX_TRIM_ENTRIES_DEFAULT
         if entries > 0:
@@ -318,7 +328,7 @@ def xtrim(call: Call) -> None:
 def xadd(call: Call) -> None:
     """Appends an entry to a stream; returns its ID."""
     options = _parse_xadd_xtrim_options(call, is_xadd=True)
-    position = options.id_or_first_key_index
+    position = options.id_index
     if call.arg_count - position < 3 or (call.arg_count - position) % 2 == 0:
         raise _XADD_ARITY_ERROR
     is_automatic = call.is_option(position, b"*")
@@ -356,6 +366,7 @@ def _choose_entry_id(
         raise _STREAM_IDS_EXHAUSTED
     if call.is_option(position, b"*"):
         return max(stream_id(call.now_ms, 0), last_id + 1)
+    # `milliseconds-*` continues the last ID's millisecond, unless its sequence numbers are used up.
     if (
         has_auto_sequence(call.arg(position))
         and given_id <= last_id < given_id + stream_id(1, 0) - 1
@@ -370,44 +381,56 @@ def _trim_and_propagate_xadd(
     call: Call, stream: StreamValue, options: StreamOptions, entry_id: StreamId
 ) -> None:
     """Trim after an addition, and propagate both."""
+    has_trimming: bool = options.trim_strategy != _NO_TRIMMING
     if options.pending_reference_policy == _POLICY_ACKED:
-        _propagate_xadd(call, stream, options, entry_id)
-    trimmed = _trim(call, stream, options) if options.trim_strategy > 0 else 0
-    if options.pending_reference_policy != _POLICY_ACKED:
-        _propagate_xadd(call, stream, options, entry_id)
+        # Trimming propagates its own XDELs. They may include the new entry, so they come last.
+        _propagate_xadd_without_options(call, options, entry_id)
+        trimmed = _trim(call, stream, options) if has_trimming else 0
+    elif options.is_approximate:
+        trimmed = _trim(call, stream, options)
+        _propagate_xadd_with_exact_trim(call, stream, options, entry_id)
+    else:
+        trimmed = _trim(call, stream, options) if has_trimming else 0
+        _propagate_xadd_without_idmp(call, options, entry_id)
     if options.idmp_arg_index > 0 and stream.has_entry(entry_id):
         # Propagate this as a separate command, so that servers without XIDMPRECORD still get the
         # entry.
-        record_idempotency_id(
-            call, stream, options.idmp_arg_index, options.id_or_first_key_index + 1, entry_id
-        )
+        record_idempotency_id(call, stream, options.idmp_arg_index, options.id_index + 1, entry_id)
     call.record_change(stream, b"xadd", 1)
     if trimmed > 0:
         call.record_change_ignoring_watch(1, b"xtrim", 0)
 
 
-def _propagate_xadd(
+def _propagate_xadd_without_options(call: Call, options: StreamOptions, entry_id: StreamId) -> None:
+    call.propagate_as(b"XADD", 1 + call.arg_count - options.id_index)
+    call.propagate_arg(call.arg(1))
+    _propagate_id_and_fields(call, options, entry_id)
+
+
+def _propagate_xadd_with_exact_trim(
     call: Call, stream: StreamValue, options: StreamOptions, entry_id: StreamId
 ) -> None:
-    first = options.id_or_first_key_index + 1
-    count = call.arg_count - first + 1
-    if options.pending_reference_policy == _POLICY_ACKED:
-        call.propagate_as(b"XADD", count + 1)
-        call.propagate_arg(call.arg(1))
-    elif options.is_approximate:
-        call.propagate_as(b"XADD", count + _exact_trim_arg_count(options))
-        _propagate_exact_trim_args(call, stream, options)
-    else:
-        producer = options.idmp_arg_index
-        after = producer
-        if producer > 0:
-            after = producer + (3 if call.is_option(producer, b"IDMP") else 2)
-        call.propagate_as(b"XADD", count + options.id_or_first_key_index - 1 - (after - producer))
-        for index in range(1, options.id_or_first_key_index):
-            if not producer <= index < after:
-                call.propagate_arg(call.arg(index))
+    call.propagate_as(b"XADD", _exact_trim_arg_count(options) + call.arg_count - options.id_index)
+    _propagate_exact_trim_args(call, stream, options)
+    _propagate_id_and_fields(call, options, entry_id)
+
+
+def _propagate_xadd_without_idmp(call: Call, options: StreamOptions, entry_id: StreamId) -> None:
+    """Propagate XADD with all of its options except IDMP and IDMPAUTO."""
+    idmp_start = options.idmp_arg_index
+    idmp_arg_count = 0
+    if idmp_start > 0:
+        idmp_arg_count = 3 if call.is_option(idmp_start, b"IDMP") else 2
+    call.propagate_as(b"XADD", call.arg_count - 1 - idmp_arg_count)
+    for index in range(1, options.id_index):
+        if not idmp_start <= index < idmp_start + idmp_arg_count:
+            call.propagate_arg(call.arg(index))
+    _propagate_id_and_fields(call, options, entry_id)
+
+
+def _propagate_id_and_fields(call: Call, options: StreamOptions, entry_id: StreamId) -> None:
     propagate_stream_id(call, entry_id)
-    for index in range(first, call.arg_count):
+    for index in range(options.id_index + 1, call.arg_count):
         call.propagate_arg(call.arg(index))
 
 
