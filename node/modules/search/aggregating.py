@@ -6,12 +6,13 @@ from operator import itemgetter
 from typing import Any, Final
 
 from ....extension import budget, command
+from .catalog import find_index
 from .columns import NumericColumn
 from .cursors import Cursor, FormattedRow, reply_with_first_page, rows_reply
 from .execution import QueryExecution
 from .fanout import SHARD_READ_HANDLERS, search_all_shards
 from .functions import RowValue, as_text
-from .index import Index, find_index, is_hash
+from .index import Index, is_hash
 from .pacing import (
     RESULT_ENTRY_OVERHEAD_BYTES,
     Suspendable,
@@ -22,7 +23,7 @@ from .pipeline import Pipeline, Row, estimate_values_bytes
 from .query_nodes import SearchContext
 from .requests import SearchRequest
 from .schema import ArgReader
-from .searching import ROW_FIELDS, ShardMatches, merge_shard_rows
+from .searching import ROW_FIELDS, ShardMatches, knn_k_of, merge_shard_rows
 
 KEY_FIELD_NAME: Final = b"__key"
 SCORE_FIELD_NAME: Final = b"__score"
@@ -42,14 +43,11 @@ def _aggregate_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list
     plan = parse_aggregate_request(args)
     finder = QueryExecution(index, plan.request)
     search = finder.search_context
-    nearest = finder.knn_clause
     rows: dict[int, list[Any]] = {}
 
     def describe(doc_ids: list[int]) -> None:
         read = make_row_reader(search, plan)
-        distances = (
-            {} if nearest is None else search.vector_distances_by_alias[nearest.distance_alias]
-        )
+        distances = finder.knn_distances()
         for doc_id in doc_ids:
             rows[doc_id] = [index.keys_by_doc_id[doc_id], distances.get(doc_id), read(doc_id)]
         if plan.request.returns_scores:
@@ -59,7 +57,7 @@ def _aggregate_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[list
     found = yield from finder.find_matching_doc_ids(describe)
     for doc_id in rows.keys() - found if len(rows) > len(found) else ():
         del rows[doc_id]
-    return [len(rows), -1 if nearest is None else nearest.knn_k, [*rows.values()]]
+    return [len(rows), knn_k_of(finder), [*rows.values()]]
 
 
 SHARD_READ_HANDLERS[b"AGGREGATE"] = _aggregate_on_shard

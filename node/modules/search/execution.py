@@ -6,7 +6,7 @@ from typing import Any, Final
 from ....extension import budget, is_clustered, monotonic_ns
 from .index import Index
 from .pacing import Suspendable, run_in_batches
-from .query_nodes import Intersection, MatchAll, QueryNode, SearchContext
+from .query_nodes import Intersection, MatchAll, QueryNode, Scores, SearchContext
 from .requests import SearchRequest
 from .syntax import QueryParser, with_slop
 from .vector_queries import VectorQuery
@@ -65,6 +65,13 @@ class QueryExecution:
             if isinstance(self.root_node, VectorQuery) and self.root_node.knn_k is not None
             else None
         )
+
+    def knn_distances(self) -> Scores:
+        """Return the distances of the KNN clause's current matches, if there is such a clause."""
+        clause = self.knn_clause
+        if clause is None:
+            return {}
+        return self.search_context.vector_distances_by_alias[clause.distance_alias]
 
     def find_matching_doc_ids(
         self, on_batch: Callable[[list[int]], object]

@@ -4,13 +4,12 @@ Each primary stores the definitions of all indexes and indexes its own keys. Cli
 forwarded to it as `_FT.CHANGE` and `_FT.READ`. A node that missed a definition, because it is new
 or was down, receives it with the next search.
 
-A node can also miss the deletion of an index or alias. Each index and alias therefore has a unique
-identity, and nodes keep tombstones for dropped identities. A definition is never propagated if any
-node has a tombstone for it. FT.ALTER only appends to a definition, so the longest version is the
-newest.
+A node can also miss the deletion of an index or alias. Nodes therefore keep *tombstones*: the
+identities (see `catalog`) of dropped indexes and aliases. A definition is never propagated if any
+node has a tombstone for it.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
@@ -22,15 +21,20 @@ from ....extension import (
     config_get,
     is_clustered,
     metadata,
-    now_ms,
-    random_generator,
     require_access_to_all_keys,
     set_metadata,
 )
 from ....extension.unstable import coverage_error, covered_slots, encode_coverage
-from .index import ALIAS_METADATA_PREFIX, INDEX_METADATA_PREFIX, Index, find_index
+from .catalog import (
+    INDEX_METADATA_PREFIX,
+    Definition,
+    alias_definition,
+    all_definitions,
+    definition_of,
+    find_index,
+)
+from .index import Index
 from .pacing import Suspendable
-from .schema import parse_schema
 from .tokenizing import decode_for_display
 
 #: Handlers for one node's part of a request.
@@ -47,12 +51,8 @@ _DROPPED_IDS_SUBCOMMAND: Final = b"DROPPED"
 #: The metadata entry that holds the identities of dropped indexes, and its size limit.
 _TOMBSTONES_METADATA_KEY: Final = b"ft.dropped"
 _TOMBSTONES_MAX: Final = 1000
-#: Argument positions in the `_FT.CHANGE` command that creates an index or alias.
-_SUBCOMMAND_ARG_POSITION = 1
-ID_ARG_POSITION = 2
-NAME_ARG_POSITION = 3
-SCHEMA_ARG_POSITION = 4
 
+#: The handlers of `_FT.READ` and `_FT.CHANGE` by verb. Each command's module adds its own.
 SHARD_READ_HANDLERS: Final[dict[bytes, ShardReadHandler]] = {}
 DEFINITION_CHANGE_HANDLERS: Final[dict[bytes, DefinitionChangeHandler]] = {}
 
@@ -66,12 +66,20 @@ class _ShardResult(NamedTuple):
     payload: Any
 
 
+class _Reconciliation(NamedTuple):
+    """The changes after which all nodes agree on what a name refers to."""
+
+    to_remove: list[Definition]
+    #: The index, followed by the alias if the name is one. Empty if the name refers to nothing.
+    to_create: list[Definition]
+
+
 class ShardBroadcaster:
     """Sends requests to all primaries, skipping unresponsive ones if `allow_partial` is set."""
 
     def __init__(self, *, allow_partial: bool = False) -> None:
         self.allows_partial_results = allow_partial
-        #: The errors for shards that didn't answer the last request.
+        #: The errors for shards that didn't answer the last request, or for uncovered slots.
         self.shard_errors: list[Error] = []
 
     def broadcast(self, *args: bytes | str) -> Suspendable[list[Any]]:
@@ -95,8 +103,8 @@ def check_permissions(prefixes: Sequence[bytes], *, writes: bool = False) -> Non
 
 def resolve_and_authorize_index(
     shards: ShardBroadcaster, name: bytes, *, trust_local: bool = False
-) -> Suspendable[Sequence[bytes] | None]:
-    """Return the definition for an index name or alias. Raise Error if access is denied.
+) -> Suspendable[Definition | None]:
+    """Return the index's definition, given its name or an alias. Raise Error if access is denied.
 
     Commands must call this for each name before doing any work, because other nodes can't check the
     client's permissions. With `trust_local`, this node's definition is used even though it may be
@@ -107,12 +115,11 @@ def resolve_and_authorize_index(
         and (index := find_index(name)) is not None
         and _can_access_prefixes(index.prefixes)
     ):
-        return metadata()[INDEX_METADATA_PREFIX + index.name].recreate_command
-    commands = yield from _reconcile_definition(shards, name)
-    if not commands:
-        return None
-    check_permissions(parse_schema(commands[0][SCHEMA_ARG_POSITION:]).prefixes)
-    return commands[0]
+        return definition_of(index)
+    definition = yield from _reconcile_definition(shards, name)
+    if definition is not None:
+        check_permissions(definition.parse_schema().prefixes)
+    return definition
 
 
 def _run_local_read_handler(
@@ -123,7 +130,7 @@ def _run_local_read_handler(
     Return None unless the name resolves to `identity`, the index that the client was authorized
     for.
     """
-    while (index := find_index(name)) is not None and local_index_id(index.name) == identity:
+    while (index := find_index(name)) is not None and definition_of(index).identity == identity:
         yield from index.finish_initial_scan()
         slots_at_start = covered_slots()
         answer = yield from index.run_query_keeping_up_to_date(
@@ -132,10 +139,8 @@ def _run_local_read_handler(
         # The index may have been dropped or replaced in the meantime.
         if find_index(name) is index:
             coverage = encode_coverage(slots_at_start & covered_slots())
-            version = crc32(
-                b" ".join(metadata()[INDEX_METADATA_PREFIX + index.name].recreate_command)
-            )
-            return _ShardResult(b"%d" % version, coverage, answer)
+            checksum = crc32(b" ".join(definition_of(index).command))
+            return _ShardResult(b"%d" % checksum, coverage, answer)
     return None
 
 
@@ -149,10 +154,7 @@ def ft_internal_read(verb: bytes, name: bytes, *args: bytes):  # type: ignore[no
     if verb == _DEFINITION_SUBCOMMAND:
         return _local_definition_commands(name)
     if verb == _INDEX_NAMES_SUBCOMMAND:
-        return [
-            metadata()[INDEX_METADATA_PREFIX + each].recreate_command
-            for each in _local_index_names()
-        ]
+        return [each.command for each in all_definitions(INDEX_METADATA_PREFIX)]
     if verb == _DROPPED_IDS_SUBCOMMAND:
         return sorted({name, *args}.intersection(local_tombstones()))
     if verb not in SHARD_READ_HANDLERS or not args:
@@ -177,24 +179,6 @@ def broadcast_definition_change(subcommand: bytes, *args: bytes) -> Suspendable[
 
 
 # --- definitions ---------------------------------------------------------------------------------
-
-
-def new_definition_id() -> bytes:
-    """Return an identity for a new index or alias. Identities sort by creation time.
-
-    The order is only as accurate as the nodes' clocks.
-    """
-    return b"%016d-%012x" % (now_ms(), random_generator().getrandbits(48))
-
-
-def local_index_id(name: bytes) -> bytes | None:
-    """Return the identity of the named index, or None if this node doesn't have it."""
-    entry = metadata().get(INDEX_METADATA_PREFIX + name)
-    return (
-        None
-        if entry is None
-        else b"".join(entry.recreate_command[ID_ARG_POSITION:NAME_ARG_POSITION])
-    )
 
 
 def local_tombstones() -> Sequence[bytes]:
@@ -234,90 +218,74 @@ def _find_dropped_definition_ids(
     )
 
 
-def _local_index_names() -> list[bytes]:
-    return [
-        name.removeprefix(INDEX_METADATA_PREFIX)
-        for name in metadata()
-        if name.startswith(INDEX_METADATA_PREFIX)
-    ]
-
-
 def all_index_names() -> Suspendable[list[bytes]]:
     """Return the names of all indexes in the cluster that the client may use."""
-    definitions = [
-        metadata()[INDEX_METADATA_PREFIX + name].recreate_command for name in _local_index_names()
-    ]
     if is_clustered():
         answers = yield call_all_shards("_FT.READ", _INDEX_NAMES_SUBCOMMAND, "*")
-        found = {each[ID_ARG_POSITION]: each for answer in answers for each in answer}
-        dropped = yield from _find_dropped_definition_ids(ShardBroadcaster(), found)
-        definitions = [each for identity, each in found.items() if identity not in dropped]
-    usable = (
-        each
-        for each in definitions
-        if _can_access_prefixes(parse_schema(each[SCHEMA_ARG_POSITION:]).prefixes)
-    )
-    return [*dict.fromkeys(each[NAME_ARG_POSITION] for each in usable)]
-
-
-def definition_version_sort_key(command: Sequence[bytes]) -> tuple[int, Sequence[bytes]]:
-    """Return the sort key for versions of a definition. The greatest version wins."""
-    return len(command), tuple(command)
+        reported = (Definition(each) for answer in answers for each in answer)
+        by_identity = {each.identity: each for each in reported}
+        dropped = yield from _find_dropped_definition_ids(ShardBroadcaster(), by_identity)
+        definitions = [each for each in by_identity.values() if each.identity not in dropped]
+    else:
+        definitions = all_definitions(INDEX_METADATA_PREFIX)
+    usable = (each for each in definitions if _can_access_prefixes(each.parse_schema().prefixes))
+    return [*dict.fromkeys(each.name for each in usable)]
 
 
 def _local_definition_commands(name: bytes) -> list[Sequence[bytes]] | None:
     """Return the commands that create an index and, if `name` is an alias, that alias."""
-    entries = metadata()
     index = find_index(name)
     if index is None:
         return None
-    aliases = [] if index.name == name else [entries[ALIAS_METADATA_PREFIX + name].recreate_command]
-    return [entries[INDEX_METADATA_PREFIX + index.name].recreate_command, *aliases]
+    commands = [definition_of(index).command]
+    if index.name != name and (alias := alias_definition(name)) is not None:
+        commands.append(alias.command)
+    return commands
 
 
-def _reconcile_definition(
-    shards: ShardBroadcaster, name: bytes
-) -> Suspendable[list[Sequence[bytes]] | None]:
-    """Reconcile an index or alias across all nodes, removing it if it was dropped.
-
-    Return the result that `_local_definition_commands` now has on every node.
-    """
+def _reconcile_definition(shards: ShardBroadcaster, name: bytes) -> Suspendable[Definition | None]:
+    """Make all nodes agree on the index that a name or alias refers to, and return that index."""
     if not is_clustered():
-        return _local_definition_commands(name)
-    found = yield from shards.broadcast("_FT.READ", _DEFINITION_SUBCOMMAND, name)
-    if all(each == found[0] for each in found):
-        return found[0] if found else None
-    commands = sorted(
-        (each for some in found for each in some or ()), key=definition_version_sort_key
-    )
-    definitions = {each[ID_ARG_POSITION]: each for each in commands}
-    dropped = yield from _find_dropped_definition_ids(shards, definitions)
-    live_definitions = [definitions[identity] for identity in sorted(definitions.keys() - dropped)]
-    # If it was created concurrently, the latest one wins. An index shadows an alias.
-    named = [each for each in live_definitions if each[NAME_ARG_POSITION] == name]
-    winners = sorted(named, key=lambda each: each[_SUBCOMMAND_ARG_POSITION] == b"CREATE")[-1:]
-    losers = [
-        each
-        for each in named
-        if each[_SUBCOMMAND_ARG_POSITION] == winners[0][_SUBCOMMAND_ARG_POSITION]
-        and each is not winners[0]
-    ]
-    if winners and winners[0][_SUBCOMMAND_ARG_POSITION] == b"ALIAS":
-        targets = [
-            each
-            for each in live_definitions
-            if each[_SUBCOMMAND_ARG_POSITION] == b"CREATE"
-            and each[NAME_ARG_POSITION] == winners[0][-1]
-        ]
-        winners = [targets[-1], *winners] if targets else []
-    for each in [*(definitions[identity] for identity in sorted(dropped)), *losers]:
-        verb = "DROP" if each[_SUBCOMMAND_ARG_POSITION] == b"CREATE" else "UNALIAS"
-        yield from shards.broadcast(
-            "_FT.CHANGE", verb, each[ID_ARG_POSITION], each[NAME_ARG_POSITION]
-        )
-    for args in winners:
-        yield from shards.broadcast(*args)
-    return winners or None
+        index = find_index(name)
+        return None if index is None else definition_of(index)
+    # Each answer is a node's result of `_local_definition_commands`.
+    answers = yield from shards.broadcast("_FT.READ", _DEFINITION_SUBCOMMAND, name)
+    if all(each == answers[0] for each in answers):
+        return Definition(answers[0][0]) if answers and answers[0] else None
+    reported = [Definition(each) for answer in answers for each in answer or ()]
+    reported.sort(key=lambda each: each.version)
+    newest_by_identity = {each.identity: each for each in reported}
+    dropped_ids = yield from _find_dropped_definition_ids(shards, newest_by_identity)
+    plan = _plan_reconciliation(name, newest_by_identity, dropped_ids)
+    for each in plan.to_remove:
+        verb = "DROP" if each.is_index else "UNALIAS"
+        yield from shards.broadcast("_FT.CHANGE", verb, each.identity, each.name)
+    for each in plan.to_create:
+        yield from shards.broadcast(*each.command)
+    return plan.to_create[0] if plan.to_create else None
+
+
+def _plan_reconciliation(
+    name: bytes, definitions_by_identity: Mapping[bytes, Definition], dropped_ids: Collection[bytes]
+) -> _Reconciliation:
+    """Decide what a name refers to, given the definitions that the nodes have for it.
+
+    If the name was created more than once, the latest definition wins. An index shadows an alias.
+    """
+    oldest_first = [definitions_by_identity[each] for each in sorted(definitions_by_identity)]
+    dropped = [each for each in oldest_first if each.identity in dropped_ids]
+    live = [each for each in oldest_first if each.identity not in dropped_ids]
+    indexes = [each for each in live if each.is_index and each.name == name]
+    if indexes:
+        *superseded, index = indexes
+        return _Reconciliation(to_remove=dropped + superseded, to_create=[index])
+    aliases = [each for each in live if not each.is_index and each.name == name]
+    if not aliases:
+        return _Reconciliation(to_remove=dropped, to_create=[])
+    *superseded, alias = aliases
+    targets = [each for each in live if each.is_index and each.name == alias.target_name]
+    to_create = [targets[-1], alias] if targets else []
+    return _Reconciliation(to_remove=dropped + superseded, to_create=to_create)
 
 
 # --- searches ------------------------------------------------------------------------------------
@@ -330,10 +298,10 @@ def _query_shards(
     results: list[_ShardResult] = []
     # Other clients may be changing the definitions, so one reconciliation isn't always enough.
     for attempt in range(_FANOUT_ATTEMPTS_MAX):
-        definition = yield from resolve_and_authorize_index(shards, name, trust_local=not attempt)
+        definition = yield from resolve_and_authorize_index(shards, name, trust_local=attempt == 0)
         if definition is None:
             return []
-        request = (subcommand, name, definition[ID_ARG_POSITION], *args)
+        request = (subcommand, name, definition.identity, *args)
         if is_clustered():
             answers = yield from shards.broadcast(b"_FT.READ", *request)
         else:
@@ -360,13 +328,13 @@ def _read_until_all_slots_covered(
         if not results:
             raise Error(missing_error.format(decode_for_display(name)), code="")
         error = coverage_error(each.slot_coverage for each in results)
+        # If a shard didn't answer, its slots are expected to be missing.
         if error is None or shards.shard_errors:
-            break
-    else:
-        assert error is not None
-        shards.shard_errors = [error]
-        if not shards.allows_partial_results:
-            raise shards.shard_errors[0]
+            return [each.payload for each in results]
+    assert error is not None
+    if not shards.allows_partial_results:
+        raise error
+    shards.shard_errors = [error]
     return [each.payload for each in results]
 
 

@@ -1,13 +1,23 @@
-"""A search index over this node's documents, with one column per field."""
+"""A search index over this node's documents, with one column per field.
+
+A key reaches the columns in one of two ways:
+
+* When it changes, the node passes its value to `update`, where it is *pending* until its batch is
+  full or a query starts.
+* A key that existed before the index is *unscanned*: only its name is queued. `finish_initial_scan`
+  reads and indexes these keys before every query. Keys return to this queue after an interrupted
+  update, and when a budget that they exceeded has been raised.
+
+Each time a key is indexed, its document gets a new number.
+"""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from math import inf
-from operator import gt
 from typing import Any, Final, TypeGuard
 
 from attrs import define
 
-from ....extension import Budget, Error, budget, metadata, peek
+from ....extension import Budget, budget, peek
 from ....extension.unstable import (
     HashValue,
     OverBudgetError,
@@ -22,7 +32,7 @@ from ..json.serialization import serialize
 from .columns import Column, GeoColumn, NumericColumn, TagColumn, TextColumn, flatten_to_strings
 from .pacing import Suspendable, run_in_batches
 from .schema import Field, Schema
-from .tokenizing import decode_for_display, encode_lossless
+from .tokenizing import encode_lossless
 from .vectors import VectorColumn
 
 #: Measured memory use of a document with a short key, excluding its fields.
@@ -66,6 +76,54 @@ class OperationStats:
         self.total_duration_ns += nanoseconds
 
 
+class IndexingFailures:
+    """The documents that were left out of an index, for FT.INFO and the log."""
+
+    def __init__(self, index_name: bytes) -> None:
+        self._index_name = index_name
+        self.count = 0
+        self.last_reason = b""
+        self.last_key = b""
+        self._next_warning_ns = 0
+
+    def record(self, key: bytes, failure: Exception, limits: Budget) -> None:
+        """Record why a document wasn't indexed, and log it at most once a minute."""
+        self.count += 1
+        text = failure.text.decode() if isinstance(failure, OverBudgetError) else str(failure)
+        reason = " ".join(text[:_FAILURE_TEXT_BYTES_MAX].split()).removeprefix("ERR ")
+        self.last_reason = reason.encode(errors="replace")
+        self.last_key = key
+        now_ns = limits.timer()
+        if now_ns >= self._next_warning_ns:
+            self._next_warning_ns = now_ns + _WARNING_INTERVAL_NS
+            limits.warn(
+                f"The key {key[:_FAILURE_TEXT_BYTES_MAX]!r} was left out of the index "
+                f"{self._index_name!r}: {reason!r}. FT.INFO counts all such failures."
+            )
+
+
+class _OverBudgetKeys:
+    """The documents that exceeded their budget. They are retried once a limit is raised."""
+
+    def __init__(self) -> None:
+        #: An ordered set.
+        self.keys: dict[bytes, None] = {}
+        #: The lowest limits that were in effect when one of the keys failed.
+        self._steps_allowed = inf
+        self._bytes_allowed = inf
+
+    def add(self, key: bytes, limits: Budget) -> None:
+        self.keys[key] = None
+        steps, size_bytes = budget_allowance(limits)
+        self._steps_allowed = min(steps, self._steps_allowed)
+        self._bytes_allowed = min(size_bytes, self._bytes_allowed)
+
+    def might_fit(self, limits: Budget) -> bool:
+        """Return whether a limit has been raised since one of the keys failed."""
+        steps, size_bytes = budget_allowance(limits)
+        return steps > self._steps_allowed or size_bytes > self._bytes_allowed
+
+
 class Index:
     """An index and its documents."""
 
@@ -82,23 +140,20 @@ class Index:
             for field in schema.fields
             if schema.document_type == b"JSON"
         }
-        #: Existing keys that haven't been indexed yet, in reverse order.
-        self._keys_awaiting_initial_scan: list[bytes] = []
+        #: In reverse order, so that the next keys can be removed from the end.
+        self._unscanned_keys: list[bytes] = []
         #: Document numbers are never reused.
         self.last_doc_id = 0
         #: Increases with every change.
         self.change_count = 0
-        self.indexing_failure_count = 0
-        #: The reason and the key of the most recent failure.
-        self.last_error = b""
-        self.last_error_key = b""
-        self._next_warning_ns = 0
+        self.failures = IndexingFailures(name)
         self.query_stats = OperationStats()
         self.update_stats = OperationStats()
         #: Passed in with the values, because they may be indexed when no command is running.
         self._budget = budget()
-        #: The cached memory usage, as (version, bytes).
-        self._cached_memory_usage = 0, 0
+        #: The result of `used_bytes`, and the `change_count` for which it was computed.
+        self._used_bytes = 0
+        self._used_bytes_change_count = 0
         self.clear()
 
     def clear(self) -> None:
@@ -109,12 +164,11 @@ class Index:
         self.doc_word_counts: dict[int, int] = {}
         self.total_word_count = 0
         self.change_count += 1
-        self._keys_awaiting_initial_scan.clear()
+        self._unscanned_keys.clear()
         self._pending_changes: dict[bytes, Any] = {}
+        #: The number of pending changes at which `update` indexes them.
         self._batch_size = 0
-        #: The keys of documents that exceeded their budget, and the smallest such budget.
-        self._over_budget_keys: dict[bytes, None] = {}
-        self._smallest_exceeded_budget = inf, inf
+        self._over_budget = _OverBudgetKeys()
         for column in self.columns.values():
             column.clear()
 
@@ -160,17 +214,18 @@ class Index:
     def _reindex_all(self) -> None:
         """Reindex all keys after an interrupted update, which may leave columns inconsistent."""
         keys = [
-            *self._keys_awaiting_initial_scan,
-            *self._over_budget_keys,
+            *self._unscanned_keys,
+            *self._over_budget.keys,
             *reversed(self._pending_changes),
             *reversed(self.doc_ids_by_key),
         ]
         self.clear()
-        self._keys_awaiting_initial_scan += dict.fromkeys(keys)
+        self._unscanned_keys += dict.fromkeys(keys)
 
     def _remove_documents(self, keys: Collection[bytes]) -> None:
-        for key in keys if self._over_budget_keys else ():
-            self._over_budget_keys.pop(key, None)
+        if over_budget_keys := self._over_budget.keys:
+            for key in keys:
+                over_budget_keys.pop(key, None)
         doc_ids = [*map(self.doc_ids_by_key.pop, [*filter(self.doc_ids_by_key.__contains__, keys)])]
         if not doc_ids:
             return
@@ -221,34 +276,9 @@ class Index:
         self.total_word_count += sum(lengths)
 
     def _record_indexing_failure(self, key: bytes, failure: Exception) -> None:
-        """Record why a document wasn't indexed, and log it at most once a minute."""
-        self.indexing_failure_count += 1
-        text = failure.text.decode() if isinstance(failure, OverBudgetError) else str(failure)
-        reason = " ".join(text[:_FAILURE_TEXT_BYTES_MAX].split()).removeprefix("ERR ")
-        self.last_error = reason.encode(errors="replace")
-        self.last_error_key = key
         if isinstance(failure, OverBudgetError):
-            self._over_budget_keys[key] = None
-            (steps, size) = budget_allowance(self._budget)
-            (old_steps, old_size) = self._smallest_exceeded_budget
-            self._smallest_exceeded_budget = min(steps, old_steps), min(size, old_size)
-        now_ns = self._budget.timer()
-        if now_ns >= self._next_warning_ns:
-            self._next_warning_ns = now_ns + _WARNING_INTERVAL_NS
-            log_warning(
-                self._budget,
-                f"The key {key[:_FAILURE_TEXT_BYTES_MAX]!r} was left out of the index "
-                f"{self.name!r}: {reason!r}. FT.INFO counts all such failures.",
-            )
-
-    def _requeue_over_budget_keys(self) -> None:
-        """Queue the documents that exceeded their budget, if a limit has been raised since."""
-        if self._over_budget_keys and any(
-            map(gt, budget_allowance(self._budget), self._smallest_exceeded_budget, strict=False)
-        ):
-            self._keys_awaiting_initial_scan += reversed(self._over_budget_keys)
-            self._over_budget_keys.clear()
-            self._smallest_exceeded_budget = inf, inf
+            self._over_budget.add(key, self._budget)
+        self.failures.record(key, failure, self._budget)
 
     def _parse_documents(self, documents: Iterable[Any]) -> list[list[Any]]:
         """Parse each column's value (or None) for every document, without side effects."""
@@ -280,17 +310,20 @@ class Index:
 
     def queue_existing_keys(self) -> None:
         """Queue all existing keys for indexing."""
-        self._keys_awaiting_initial_scan += reversed([*filter(self.schema.covers_key, key_names())])
+        self._unscanned_keys += reversed([*filter(self.schema.covers_key, key_names())])
 
     def finish_initial_scan(self) -> Suspendable[None]:
-        """Index the keys queued by `queue_existing_keys`, yielding to other clients.
+        """Index all pending and unscanned keys, yielding to other clients.
 
         Concurrent calls share the work.
         """
         self.index_pending_changes()
-        self._requeue_over_budget_keys()
-        while self._keys_awaiting_initial_scan:
-            indexes = range(len(self._keys_awaiting_initial_scan))
+        if self._over_budget.keys and self._over_budget.might_fit(self._budget):
+            self._unscanned_keys += reversed(self._over_budget.keys)
+            self._over_budget = _OverBudgetKeys()
+        while self._unscanned_keys:
+            # Other calls take keys from the same queue, so only the size of each batch is used.
+            indexes = range(len(self._unscanned_keys))
             # Start with one document, since even that can be slow.
             yield from run_in_batches(
                 indexes, lambda batch: self._index_next_keys(len(batch)), first_size=1
@@ -298,10 +331,10 @@ class Index:
 
     def _index_next_keys(self, count: int) -> None:
         with index_update_budget(limits := budget()):
-            keys = reversed(self._keys_awaiting_initial_scan[-count:])
+            keys = reversed(self._unscanned_keys[-count:])
             self.update({key: peek(key) for key in keys if key not in self.doc_ids_by_key}, limits)
             self.index_pending_changes()
-            del self._keys_awaiting_initial_scan[-count:]
+            del self._unscanned_keys[-count:]
 
     # --- statistics -------------------------------------------------------------------------------
 
@@ -317,19 +350,17 @@ class Index:
     @property
     def bytes_excluding_columns(self) -> int:
         """The approximate memory usage, excluding the columns."""
-        return _DOCUMENT_OVERHEAD_BYTES * (len(self.keys_by_doc_id) + len(self._over_budget_keys))
+        return _DOCUMENT_OVERHEAD_BYTES * (len(self.keys_by_doc_id) + len(self._over_budget.keys))
 
     @property
     def used_bytes(self) -> int:
         """The approximate memory usage. With `maxmemory`, it is read after every write."""
-        if self._cached_memory_usage[0] != self.change_count:
+        if self._used_bytes_change_count != self.change_count:
             columns = sum(column.estimate_bytes() for column in self.columns.values())
             empty_bytes = _EMPTY_INDEX_BYTES + _EMPTY_COLUMN_BYTES * len(self.columns)
-            self._cached_memory_usage = (
-                self.change_count,
-                empty_bytes + self.bytes_excluding_columns + columns,
-            )
-        return self._cached_memory_usage[1]
+            self._used_bytes = empty_bytes + self.bytes_excluding_columns + columns
+            self._used_bytes_change_count = self.change_count
+        return self._used_bytes
 
     def stats(self) -> Mapping[str, int]:
         """Return this node's statistics for INFO."""
@@ -337,7 +368,7 @@ class Index:
         return {
             "documents": len(self.keys_by_doc_id),
             "memory": self.used_bytes,
-            "failures": self.indexing_failure_count,
+            "failures": self.failures.count,
             "queries": self.query_stats.count,
             "query_usec": self.query_stats.total_duration_ns // 1000,
             "updates": self.update_stats.count,
@@ -435,32 +466,3 @@ def _first_match_as_text(value: Document, path: Path) -> bytes | None:
 def _all_matches_as_json(value: Document, path: Path) -> bytes | None:
     found = path.matching_values(value.parsed_value())
     return serialize_matches(found) if found else None
-
-
-# --- the indexes of a database -------------------------------------------------------------------
-
-INDEX_METADATA_PREFIX: Final = b"ft.index:"
-ALIAS_METADATA_PREFIX: Final = b"ft.alias:"
-
-
-def find_index(name: bytes) -> Index | None:
-    """Look up an index by name or alias. Raise Error if it is unusable on this node."""
-    entries = metadata()
-    alias = entries.get(ALIAS_METADATA_PREFIX + name)
-    if alias is not None and INDEX_METADATA_PREFIX + name not in entries:
-        name = alias.recreate_command[-1]
-    found = entries.get(INDEX_METADATA_PREFIX + name)
-    if found is None:
-        return None
-    if isinstance(found.built_object, Error):
-        raise found.built_object
-    assert isinstance(found.built_object, Index)
-    return found.built_object
-
-
-def require_index(name: bytes) -> Index:
-    """Like `find_index`, but raise Error if the index doesn't exist."""
-    index = find_index(name)
-    if index is None:
-        raise Error(f"{decode_for_display(name)}: no such index", code="")
-    return index

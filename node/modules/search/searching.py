@@ -1,10 +1,11 @@
 """FT.SEARCH. Each shard finds its top matches, and the client's node merges them."""
 
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from heapq import nsmallest
 from itertools import chain
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from ....extension import budget, command, is_clustered, resp_version
 from .columns import NumericColumn
@@ -16,65 +17,96 @@ from .query_nodes import SearchContext
 from .requests import SearchRequest, parse_search_request
 from .tokenizing import decode_lossless, encode_lossless, format_number
 
-#: Positions in a row, which is a shard's result for one document.
+#: Positions in a row, which is a shard's result for one document. Rows are plain lists, because
+#: nodes send them to each other. FT.AGGREGATE's rows end after the fields, and FT.HYBRID's after
+#: the score. A part that the request doesn't need is None.
 ROW_KEY, ROW_DISTANCE, ROW_FIELDS, ROW_SCORE, ROW_SORT_KEY = range(5)
+#: The `knn_k` of a query without a KNN clause.
+NO_KNN: Final = -1
 
 
 class ShardMatches(NamedTuple):
     """The results from one shard."""
 
     total_match_count: int
-    #: The K of a KNN query, or -1.
+    #: Unless this is `NO_KNN`, merging only keeps this many rows, those with the lowest distance.
     knn_k: int
     rows: list[Any]
-    #: Only sent for FT.SEARCH.
+    #: Only sent for FT.SEARCH. See `_find_best_score`.
     best_score: float = 0.0
+
+
+def knn_k_of(execution: QueryExecution) -> int:
+    """Return the K of the query's KNN clause, or `NO_KNN`."""
+    clause = execution.knn_clause
+    return NO_KNN if clause is None or clause.knn_k is None else clause.knn_k
 
 
 def _search_on_shard(index: Index, args: Sequence[bytes]) -> Suspendable[ShardMatches]:
     request = parse_search_request(args)
-    finder = QueryExecution(index, request)
-    search = finder.search_context
-    nearest = finder.knn_clause
-    name = request.sort_by or (None if nearest is None else nearest.distance_alias)
-
-    def order(doc_ids: list[int]) -> Iterable[Any]:
-        if name is None:
-            return finder.scores_of(doc_ids).values()
-        return map(_make_sort_key_reader(search, name), doc_ids)
-
-    count = -1 if nearest is None or nearest.knn_k is None else nearest.knn_k
+    execution = QueryExecution(index, request)
+    knn_k = knn_k_of(execution)
     best_score = 0.0
     needs_best_score = request.scorer.is_normalized and request.returns_scores
-    if needs_best_score and request.sort_by and count < 0:
-        # With SORTBY, the document with the best score may not be among the rows.
-        first = yield from QueryExecution(index, request).top_matches_by_score(1)
-        best_score = first[0][1] if first else 0.0
-    top_count = (
-        count if count >= 0 else request.limit_count and request.offset + request.limit_count
+    if needs_best_score and request.sort_by and knn_k == NO_KNN:
+        best_score = yield from _find_best_score(index, request)
+    total, top_matches = yield from execution.top_matches(
+        partial(_sort_keys, execution, request),
+        _row_count_per_shard(request, knn_k),
+        is_descending=_is_sorted_descending(request, knn_k),
     )
-    total, chosen = yield from finder.top_matches(
-        order, top_count, is_descending=_is_sorted_descending(request, count)
-    )
-    scores = finder.scores_of([doc_id for doc_id, _ in chosen]) if request.returns_scores else {}
-    distances = {} if nearest is None else search.vector_distances_by_alias[nearest.distance_alias]
-    read = _make_fields_reader(search, request)
-    # A standalone node doesn't need to read the rows before the offset.
-    skipped = 0 if is_clustered() else request.offset
-    rows: list[list[Any]] = []
-    for rank, (doc_id, value) in enumerate(chosen):
-        fields = read(doc_id) if rank >= skipped else None
-        rows.append(
-            [index.keys_by_doc_id[doc_id], distances.get(doc_id), fields, scores.get(doc_id), value]
-        )
-    return ShardMatches(total, count, rows, best_score)
+    return ShardMatches(total, knn_k, _read_rows(execution, request, top_matches), best_score)
 
 
 SHARD_READ_HANDLERS[b"SEARCH"] = _search_on_shard
 
 
-def _is_sorted_descending(request: SearchRequest, knn_count: int) -> bool:
-    return request.is_descending or (request.sort_by is None and knn_count < 0)
+def _find_best_score(index: Index, request: SearchRequest) -> Suspendable[float]:
+    """Return the highest score of all matches, which SORTBY may leave out of the rows."""
+    top_matches = yield from QueryExecution(index, request).top_matches_by_score(1)
+    return max((score for _, score in top_matches), default=0.0)
+
+
+def _row_count_per_shard(request: SearchRequest, knn_k: int) -> int:
+    if knn_k != NO_KNN:
+        return knn_k
+    # All rows up to the end of the page may come from the same shard.
+    return request.offset + request.limit_count if request.limit_count else 0
+
+
+def _is_sorted_descending(request: SearchRequest, knn_k: int) -> bool:
+    is_sorted_by_score = request.sort_by is None and knn_k == NO_KNN
+    return request.is_descending or is_sorted_by_score
+
+
+def _sort_keys(
+    execution: QueryExecution, request: SearchRequest, doc_ids: list[int]
+) -> Iterable[Any]:
+    """Return each document's SORTBY field, or else its KNN distance, or else its score."""
+    if request.sort_by:
+        return map(_make_sort_key_reader(execution.search_context, request.sort_by), doc_ids)
+    if (clause := execution.knn_clause) is not None:
+        return map(_make_sort_key_reader(execution.search_context, clause.distance_alias), doc_ids)
+    return execution.scores_of(doc_ids).values()
+
+
+def _read_rows(
+    execution: QueryExecution, request: SearchRequest, top_matches: list[tuple[int, Any]]
+) -> list[list[Any]]:
+    """Return the row of each document, given with its sort key."""
+    scores = {}
+    if request.returns_scores:
+        scores = execution.scores_of([doc_id for doc_id, _ in top_matches])
+    distances = execution.knn_distances()
+    read_fields = _make_fields_reader(execution.search_context, request)
+    # A standalone node doesn't need to read the rows before the offset.
+    first_rank_to_read = 0 if is_clustered() else request.offset
+    keys = execution.index.keys_by_doc_id
+    rows: list[list[Any]] = []
+    for rank, (doc_id, sort_key) in enumerate(top_matches):
+        fields = read_fields(doc_id) if rank >= first_rank_to_read else None
+        rows.append([keys[doc_id], distances.get(doc_id), fields, scores.get(doc_id), sort_key])
+    return rows
 
 
 def _make_sort_key_reader(search: SearchContext, name: bytes) -> Callable[[int], Any]:
@@ -150,16 +182,16 @@ def _make_fields_reader(
 
 def merge_shard_rows(shards: Sequence[ShardMatches]) -> tuple[int, list[Any]]:
     """Merge the shards' results into a total and rows. For KNN, keep only the nearest K."""
-    total, knn_count, rows, *_ = shards[0]
     if len(shards) == 1:
-        return total, rows
+        return shards[0].total_match_count, shards[0].rows
     # A key that is being migrated may be on two nodes.
     by_key = {row[ROW_KEY]: row for shard in shards for row in shard.rows}
     rows = [by_key[key] for key in sorted(by_key)]
-    if knn_count >= 0:
-        rows = nsmallest(knn_count, rows, key=itemgetter(ROW_DISTANCE))
+    if (knn_k := shards[0].knn_k) != NO_KNN:
+        rows = nsmallest(knn_k, rows, key=itemgetter(ROW_DISTANCE))
         return len(rows), rows
-    return sum(shard.total_match_count - len(shard.rows) for shard in shards) + len(rows), rows
+    unsent_count = sum(shard.total_match_count - len(shard.rows) for shard in shards)
+    return unsent_count + len(rows), rows
 
 
 def search_reply(request: SearchRequest, shard_results: Sequence[Any], warnings: list[str]) -> Any:
@@ -173,8 +205,9 @@ def search_reply(request: SearchRequest, shard_results: Sequence[Any], warnings:
     scores = chain((row[ROW_SCORE] or 0 for row in rows), (shard.best_score for shard in shards))
     score_divisor = request.scorer.normalization_divisor(scores)
     rows = rows[request.offset : request.offset + request.limit_count]
-    for row in rows if request.returns_scores else ():
-        row[ROW_SCORE] /= score_divisor
+    if request.returns_scores:
+        for row in rows:
+            row[ROW_SCORE] /= score_divisor
     if resp_version() > 2:
         return resp3_results_reply(total, [_row_to_map(row, request) for row in rows], warnings)
     reply: list[Any] = [total]

@@ -32,6 +32,9 @@ class VectorQuery(QueryNode):
 
     The syntax is `part=>[KNN 10 @field $vector AS distance]` or `@field:[VECTOR_RANGE 0.2
     $vector]`.
+
+    `precompute_matches` does the slow search while other clients may write. `match` then corrects
+    the result: it drops the documents that have been removed, and searches those that were added.
     """
 
     profile_type_name = "VECTOR"
@@ -40,6 +43,7 @@ class VectorQuery(QueryNode):
     #: The names that the query uses for the vector and the distance.
     vector_parameter_name: str
     distance_alias: bytes = b""
+    #: None for a range query.
     knn_k: int | None = None
     radius: float = inf
     #: The pre-filter that selects the candidates.
@@ -50,8 +54,9 @@ class VectorQuery(QueryNode):
     #: `_last_searched_doc_id`.
     _nearest_distance_by_doc: dict[int, float] = field(factory=dict, init=False)
     _last_searched_doc_id: int = field(default=0, init=False)
-    #: The cached matches of `prefilter`, and the index version they belong to.
-    _cached_prefilter_matches: tuple[Set[int], int] = field(default=(frozenset(), -1), init=False)
+    #: The cached matches of `prefilter`, and the index's `change_count` that they belong to.
+    _prefilter_matches: Set[int] = field(default=frozenset(), init=False)
+    _prefilter_change_count: int | None = field(default=None, init=False)
 
     @property
     def children(self) -> Sequence[QueryNode]:
@@ -76,41 +81,58 @@ class VectorQuery(QueryNode):
         charge_for_result_entries(len(self._nearest_distance_by_doc))
 
     def _match_prefilter(self, search: SearchContext) -> Set[int]:
-        if self._cached_prefilter_matches[1] != search.index.change_count:
-            self._cached_prefilter_matches = self.prefilter.match(search), search.index.change_count
-        return self._cached_prefilter_matches[0]
+        if self._prefilter_change_count != search.index.change_count:
+            self._prefilter_matches = self.prefilter.match(search)
+            self._prefilter_change_count = search.index.change_count
+        return self._prefilter_matches
 
     def match(self, search: SearchContext) -> Set[int]:
         allowed = self._match_prefilter(search)
-        distances = self._nearest_distance_by_doc
-        count = self.knn_k
-        live_ids = (
-            distances.keys() & allowed
-            if count is None
-            else search.filter_live_documents(islice(distances, count))
-        )
-        unsearched_ids: Collection[int] = range(
-            self._last_searched_doc_id + 1, search.index.last_doc_id + 1
-        )
-        if count is not None and len(live_ids) < count:
-            live_ids = search.filter_live_documents(distances)
-            if len(distances) - len(live_ids) > _KNN_OVERFETCH_COUNT:
-                unsearched_ids = allowed
-        found = {doc_id: distances[doc_id] for doc_id in live_ids}
-        if unsearched_ids := search.filter_live_documents(
-            filter(allowed.__contains__, unsearched_ids)
-        ):
-            column = get_vector_column(search, self.field_name)
-            found.update(
-                column.find_nearest_blocking(
-                    self._encoded_query_vector, unsearched_ids, count, self.radius
-                )
-            )
-        if count is not None and (unsearched_ids or len(found) > count):
-            found = dict(sorted(found.items(), key=itemgetter(1, 0))[:count])
+        if self.knn_k is None:
+            distances = self._match_range(search, allowed)
+        else:
+            distances = self._match_nearest(search, allowed, self.knn_k)
         if self.distance_alias:
-            search.vector_distances_by_alias[self.distance_alias] = found
-        return found.keys()
+            search.vector_distances_by_alias[self.distance_alias] = distances
+        return distances.keys()
+
+    def _match_range(self, search: SearchContext, allowed: Set[int]) -> dict[int, float]:
+        precomputed = self._nearest_distance_by_doc
+        distances = {doc_id: precomputed[doc_id] for doc_id in precomputed.keys() & allowed}
+        if added_ids := self._added_doc_ids(search, allowed):
+            distances.update(self._search_among(search, added_ids))
+        return distances
+
+    def _match_nearest(self, search: SearchContext, allowed: Set[int], k: int) -> dict[int, float]:
+        precomputed = self._nearest_distance_by_doc
+        live_ids = search.filter_live_documents(islice(precomputed, k))
+        has_lost_too_many = False
+        if len(live_ids) < k:
+            # The documents that were fetched beyond K replace the removed ones.
+            live_ids = search.filter_live_documents(precomputed)
+            has_lost_too_many = len(precomputed) - len(live_ids) > _KNN_OVERFETCH_COUNT
+        distances = {doc_id: precomputed[doc_id] for doc_id in live_ids}
+        if has_lost_too_many:
+            candidates = search.filter_live_documents(allowed)
+        else:
+            candidates = self._added_doc_ids(search, allowed)
+        if candidates:
+            distances.update(self._search_among(search, candidates))
+        if candidates or len(distances) > k:
+            by_distance_and_id = itemgetter(1, 0)
+            return dict(sorted(distances.items(), key=by_distance_and_id)[:k])
+        return distances
+
+    def _added_doc_ids(self, search: SearchContext, allowed: Set[int]) -> list[int]:
+        """Return the live candidates that are too new for `precompute_matches`."""
+        doc_ids = range(self._last_searched_doc_id + 1, search.index.last_doc_id + 1)
+        return search.filter_live_documents(filter(allowed.__contains__, doc_ids))
+
+    def _search_among(self, search: SearchContext, doc_ids: Collection[int]) -> dict[int, float]:
+        column = get_vector_column(search, self.field_name)
+        return column.find_nearest_blocking(
+            self._encoded_query_vector, doc_ids, self.knn_k, self.radius
+        )
 
     def explain(self, search: SearchContext) -> list[str]:
         if self.knn_k is None:
