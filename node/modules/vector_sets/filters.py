@@ -34,9 +34,7 @@ _END_OF_INPUT_PATTERN: Final = re.compile(r"\s*\Z")
 _UNKNOWN_TOKEN_PATTERN: Final = re.compile(r"\s*[A-Za-z+\-*%/!()<>=|&]*", re.ASCII)
 
 
-def _parse_literal(token: str) -> float | str | None:
-    if token == "null":
-        return None
+def _parse_literal(token: str) -> float | str:
     # Like Redis, keep backslashes in strings.
     return token[1:-1] if token[0] in "\"'" else float(token)
 
@@ -117,116 +115,170 @@ _OPERATORS: Final[dict[str, tuple[int, Callable[[Any, Any], float]]]] = {
     "and": (1, _boolean_operator(lambda left, right: _is_truthy(left) and _is_truthy(right))),
     "or": (0, _boolean_operator(lambda left, right: _is_truthy(left) or _is_truthy(right))),
 }
-_OPERATOR_ALIASES: Final = {"!": _NOT, "&&": "and", "||": "or"}
-_NOT_PRECEDENCE: Final = 6
+_OPERATOR_ALIASES: Final = {"&&": "and", "||": "or"}
+_LOWEST_PRECEDENCE: Final = 0
 
 
 @frozen
-class AttributeReference:
-    """A reference to one of the element's attributes."""
+class _Literal:
+    """A step that pushes a constant."""
+
+    value: Any
+
+
+@frozen
+class _Attribute:
+    """A step that pushes one of the element's attributes."""
 
     name: str
+
+
+@frozen
+class _Not:
+    """A step that negates the top value."""
+
+
+@frozen
+class _BinaryOperation:
+    """A step that replaces the top two values with a result."""
+
+    calculate: Callable[[Any, Any], float]
+
+
+#: A step of a program for a stack machine. `.a > 1` becomes `.a`, `1`, `>`.
+_Step = _Literal | _Attribute | _Not | _BinaryOperation
+
+
+class _FilterParser:
+    """Converts an expression to postfix order, with the shunting-yard algorithm."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._position = 0
+        self._steps: list[_Step] = []
+        #: Open parentheses, and the operators whose right operand isn't complete yet.
+        self._operator_stack: list[str] = []
+
+    def parse(self) -> list[_Step]:
+        self._parse_operand()
+        while not self._is_at_end():
+            operator = self._take_operator()
+            if operator == _CLOSE_PAREN:
+                self._close_parenthesis()
+            else:
+                self._push_binary_operator(operator)
+                self._parse_operand()
+        if _OPEN_PAREN in self._operator_stack:
+            raise self._misplaced_token_error()
+        self._emit_pending_operators(_LOWEST_PRECEDENCE)
+        return self._steps
+
+    def _is_at_end(self) -> bool:
+        return _END_OF_INPUT_PATTERN.match(self._text, self._position) is not None
+
+    def _take_token(self) -> re.Match[str]:
+        found = _TOKEN_PATTERN.match(self._text, self._position)
+        if found is None:
+            raise self._unknown_token_error(self._position)
+        self._position = found.end()
+        return found
+
+    def _unknown_token_error(self, position: int) -> Error:
+        found = _UNKNOWN_TOKEN_PATTERN.match(self._text, position)
+        rest = self._text[found.end() :] if found else ""
+        return Error(f"syntax error in FILTER expression near: {rest or self._text}")
+
+    def _misplaced_token_error(self) -> Error:
+        return Error(f"syntax error in FILTER expression near: {self._text}")
+
+    def _parse_operand(self) -> None:
+        """Parse a value, after any number of negations and opening parentheses."""
+        while not self._is_at_end():
+            found = self._take_token()
+            if found["word"] == _NOT or found["sign"] == "!":
+                self._operator_stack.append(_NOT)
+            elif found["sign"] == _OPEN_PAREN:
+                self._operator_stack.append(_OPEN_PAREN)
+            else:
+                self._steps.append(self._parse_value(found))
+                return
+        raise self._misplaced_token_error()
+
+    def _parse_value(self, found: re.Match[str]) -> _Step:
+        if found["attribute"]:
+            return _Attribute(found["attribute"])
+        if found["sign"] == "[":
+            return _Literal(self._parse_list())
+        if found["word"] == "null":
+            return _Literal(None)
+        if literal := found["number"] or found["text"]:
+            return _Literal(_parse_literal(literal))
+        raise self._misplaced_token_error()
+
+    def _parse_list(self) -> list[Any]:
+        """Parse the numbers and strings after `[`. A trailing comma is allowed."""
+        values: list[Any] = []
+        while True:
+            start = self._position
+            found = self._take_token()
+            if found["sign"] == "]":
+                return values
+            literal = found["number"] or found["text"]
+            if not literal:
+                raise self._unknown_token_error(start)
+            values.append(_parse_literal(literal))
+            separator = self._take_token()
+            if separator["sign"] == "]":
+                return values
+            if separator["sign"] != ",":
+                raise self._unknown_token_error(found.end())
+
+    def _take_operator(self) -> str:
+        """Consume what follows an operand: a binary operator or a closing parenthesis."""
+        found = self._take_token()
+        if found["number"] and found["number"].startswith("-"):
+            # In `.a -1`, the minus isn't part of the number.
+            self._position = found.start("number") + 1
+            return "-"
+        token = found["word"] or found["sign"] or ""
+        operator = _OPERATOR_ALIASES.get(token, token)
+        if operator != _CLOSE_PAREN and operator not in _OPERATORS:
+            raise self._misplaced_token_error()
+        return operator
+
+    def _close_parenthesis(self) -> None:
+        self._emit_pending_operators(_LOWEST_PRECEDENCE)
+        if not self._operator_stack:
+            raise self._misplaced_token_error()
+        self._operator_stack.pop()
+
+    def _push_binary_operator(self, operator: str) -> None:
+        precedence, _ = _OPERATORS[operator]
+        if operator == "**":
+            # It is right-associative: `2 ** 3 ** 2` is `2 ** 9`.
+            precedence += 1
+        self._emit_pending_operators(precedence)
+        self._operator_stack.append(operator)
+
+    def _emit_pending_operators(self, min_precedence: int) -> None:
+        """Emit pending operators of at least this precedence, up to an open parenthesis."""
+        stack = self._operator_stack
+        while stack and stack[-1] != _OPEN_PAREN:
+            if stack[-1] == _NOT:  # No operator has a higher precedence.
+                self._steps.append(_Not())
+            else:
+                precedence, calculate = _OPERATORS[stack[-1]]
+                if precedence < min_precedence:
+                    return
+                self._steps.append(_BinaryOperation(calculate))
+            stack.pop()
 
 
 class FilterExpression:
     """A compiled expression. Call it with an element's attributes, a JSON object."""
 
     def __init__(self, expression: bytes) -> None:
-        self._text = expression.decode("utf-8", "replace")
-        #: The expression in postfix order: literals (in tuples), attributes and operators. None
-        #: stands for `not`.
-        self._postfix_program: list[Any] = []
-        self._operator_stack: list[str] = []
-        needs_value = True
-        position = 0
-        while not _END_OF_INPUT_PATTERN.match(self._text, position):
-            found = _TOKEN_PATTERN.match(self._text, position)
-            if found is None:
-                raise self._syntax_error(position)
-            kind = found.lastgroup
-            token = found[kind or 0]
-            if kind == "number" and not needs_value and token[0] == "-":
-                # This is a minus operator followed by a number.
-                kind = "sign"
-                token = "-"
-                end = found.start("number") + 1
-            else:
-                end = found.end()
-            if kind in ("word", "sign") and token not in ("null", "["):
-                needs_value = self._process_operator(
-                    _OPERATOR_ALIASES.get(token, token), needs_value
-                )
-            elif needs_value:
-                if token == "[":
-                    values, end = self._parse_list(end)
-                    self._postfix_program.append((values,))
-                else:
-                    is_attribute = kind == "attribute"
-                    self._postfix_program.append(
-                        AttributeReference(token) if is_attribute else (_parse_literal(token),)
-                    )
-                needs_value = False
-            else:
-                raise self._syntax_error(None)
-            position = end
-        if needs_value or _OPEN_PAREN in self._operator_stack:
-            raise self._syntax_error(None)
-        self._emit_pending_operators(-1)
-
-    def _syntax_error(self, position: int | None) -> Error:
-        """Return the error for an unknown token at `position`, or for a misplaced one (None)."""
-        found = None if position is None else _UNKNOWN_TOKEN_PATTERN.match(self._text, position)
-        rest = self._text[found.end() :] if found else ""
-        return Error(f"syntax error in FILTER expression near: {rest or self._text}")
-
-    def _process_operator(self, token: str, needs_value: bool) -> bool:
-        """Process an operator or parenthesis. Return whether a value must follow."""
-        if token in (_NOT, _OPEN_PAREN):
-            if not needs_value:
-                raise self._syntax_error(None)
-            self._operator_stack.append(token)
-            return True
-        if needs_value or (token != _CLOSE_PAREN and token not in _OPERATORS):
-            raise self._syntax_error(None)
-        if token == _CLOSE_PAREN:
-            self._emit_pending_operators(-1)
-            if not self._operator_stack:
-                raise self._syntax_error(None)
-            self._operator_stack.pop()
-            return False
-        precedence = _OPERATORS[token][0]
-        if token == "**":
-            # It is right-associative: `2 ** 3 ** 2` is `2 ** 9`.
-            precedence += 1
-        self._emit_pending_operators(precedence)
-        self._operator_stack.append(token)
-        return True
-
-    def _emit_pending_operators(self, min_precedence: int) -> None:
-        """Emit pending operators of at least this precedence, up to an open parenthesis."""
-        while self._operator_stack and self._operator_stack[-1] != _OPEN_PAREN:
-            token = self._operator_stack[-1]
-            if (_NOT_PRECEDENCE if token == _NOT else _OPERATORS[token][0]) < min_precedence:
-                break
-            self._operator_stack.pop()
-            self._postfix_program.append(None if token == _NOT else _OPERATORS[token][1])
-
-    def _parse_list(self, position: int) -> tuple[list[Any], int]:
-        """Parse the list that starts at `position`. Return it and the position after it."""
-        values: list[Any] = []
-        while True:
-            found = _TOKEN_PATTERN.match(self._text, position)
-            if found is None:
-                raise self._syntax_error(position)
-            if found["sign"] == "]":
-                return values, found.end()
-            if found.lastgroup not in ("number", "text"):
-                raise self._syntax_error(position)
-            values.append(_parse_literal(found[found.lastgroup]))
-            separator = _TOKEN_PATTERN.match(self._text, found.end())
-            if separator is None or separator["sign"] not in (",", "]"):
-                raise self._syntax_error(found.end())
-            position = separator.end() if separator["sign"] == "," else found.end()
+        self._steps = _FilterParser(expression.decode("utf-8", "replace")).parse()
 
     def __call__(self, attributes: bytes) -> bool:
         try:
@@ -236,17 +288,17 @@ class FilterExpression:
         if type(decoded) is not dict:
             return False
         stack: list[Any] = []
-        for step in self._postfix_program:
-            if step is None:
-                stack.append(float(not _is_truthy(stack.pop())))
-            elif type(step) is tuple:
-                stack.append(step[0])
-            elif type(step) is AttributeReference:
-                value = decoded.get(step.name, decoded)
-                if type(value) is dict:
+        for step in self._steps:
+            if type(step) is _Literal:
+                stack.append(step.value)
+            elif type(step) is _Attribute:
+                # An attribute that holds an object counts as missing.
+                if step.name not in decoded or type(value := decoded[step.name]) is dict:
                     return False
                 stack.append(_from_json_value(value))
-            else:
+            elif type(step) is _BinaryOperation:
                 right = stack.pop()
-                stack.append(step(stack.pop(), right))
+                stack.append(step.calculate(stack.pop(), right))
+            else:
+                stack.append(float(not _is_truthy(stack.pop())))
         return _is_truthy(stack.pop())
