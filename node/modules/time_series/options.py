@@ -196,14 +196,10 @@ def parse_label_filters(args: Sequence[bytes]) -> list[LabelFilter]:
 
 # --- ranges --------------------------------------------------------------------------------------
 
-_BUCKET_POSITION_BY_KEYWORD: Final = {
-    b"START": b"-",
-    b"-": b"-",
-    b"END": b"+",
-    b"+": b"+",
-    b"MID": b"~",
-    b"~": b"~",
-}
+#: The values of ALIGN and BUCKETTIMESTAMP.
+_START_KEYWORDS: Final = (b"START", b"-")
+_MIDDLE_KEYWORDS: Final = (b"MID", b"~")
+_END_KEYWORDS: Final = (b"END", b"+")
 _RANGE_OPTIONS: Final = frozenset(
     b"LATEST FILTER_BY_TS FILTER_BY_VALUE COUNT ALIGN AGGREGATION BUCKETTIMESTAMP EMPTY".split()
 )
@@ -222,25 +218,26 @@ class RangeQuery:
             raise Error("TSDB: wrong toTimestamp")
         self.start = first
         self.end = last
-        self._is_unbounded_by_side = {b"-": start == b"-", b"+": end == b"+"}
+        self.has_explicit_start = start != b"-"
+        self.has_explicit_end = end != b"+"
         self.count: int | None = None
         self.includes_latest_bucket = False
         self.includes_empty_buckets = False
         self.allowed_timestamps: frozenset[int] | None = None
         self.value_bounds: tuple[float, float] | None = None
-        #: All requested aggregations, and the first of them.
         self.aggregations: list[Aggregation] = []
-        self.first_aggregation: Aggregation | None = None
         self.bucket_grid = BucketGrid(1)
         #: The offset added to each bucket's start time.
         self.bucket_timestamp_offset = 0
 
-    def passes_filters(self, time: int, value: float) -> bool:
-        """Return whether a sample passes the filters."""
-        return (
-            (self.allowed_timestamps is None or time in self.allowed_timestamps)
-            and (self.value_bounds is None or self.value_bounds[0] <= value <= self.value_bounds[1])
-            and (self.first_aggregation is None or self.first_aggregation.includes_value(value))
+    def make_sample_filter(self, aggregation: Aggregation | None) -> Callable[[int, float], bool]:
+        """Return a test for the samples that pass the filters and count for the aggregation."""
+        timestamps = self.allowed_timestamps
+        bounds = self.value_bounds
+        return lambda time, value: (
+            (timestamps is None or time in timestamps)
+            and (bounds is None or bounds[0] <= value <= bounds[1])
+            and (aggregation is None or aggregation.includes_value(value))
         )
 
     @property
@@ -282,18 +279,16 @@ class _RangeOptionParser:
             case b"ALIGN":
                 self._alignment = args.take("unknown ALIGN parameter").upper()
             case b"BUCKETTIMESTAMP":
-                self._bucket_timestamp_option = _BUCKET_POSITION_BY_KEYWORD.get(
-                    args.take("unknown BUCKETTIMESTAMP parameter").upper()
-                )
-                if self._bucket_timestamp_option is None:
+                keyword = args.take("unknown BUCKETTIMESTAMP parameter").upper()
+                if keyword not in (*_START_KEYWORDS, *_MIDDLE_KEYWORDS, *_END_KEYWORDS):
                     raise Error("TSDB: unknown BUCKETTIMESTAMP parameter")
+                self._bucket_timestamp_option = keyword
             case b"AGGREGATION":
                 error_message = "Couldn't parse AGGREGATION"
                 names = args.take(error_message).split(b",", _AGGREGATORS_MAX)
                 if len(names) > _AGGREGATORS_MAX:
                     raise Error(f"TSDB: there can be at most {_AGGREGATORS_MAX} aggregators")
                 query.aggregations = [*map(parse_aggregation, names)]
-                query.first_aggregation = query.aggregations[0]
                 duration = parse_integer(args.take(error_message))
                 if duration is None:
                     raise Error(f"TSDB: {error_message}")
@@ -304,31 +299,34 @@ class _RangeOptionParser:
     def finish(self) -> None:
         """Validate and apply the options that depend on each other."""
         query = self._range_query
-        if query.first_aggregation is None:
+        if not query.aggregations:
             if self._alignment is not None:
                 raise Error("TSDB: ALIGN parameter can only be used with AGGREGATION")
             if query.includes_empty_buckets or self._bucket_timestamp_option is not None:
                 raise Error("TSDB: EMPTY and BUCKETTIMESTAMP can only be used with AGGREGATION")
             return
         query.bucket_grid = BucketGrid(self._bucket_duration, self._parse_alignment())
-        query.bucket_timestamp_offset = {
-            b"~": self._bucket_duration // 2,
-            b"+": self._bucket_duration,
-        }.get(self._bucket_timestamp_option or b"", 0)
+        if self._bucket_timestamp_option in _MIDDLE_KEYWORDS:
+            query.bucket_timestamp_offset = self._bucket_duration // 2
+        elif self._bucket_timestamp_option in _END_KEYWORDS:
+            query.bucket_timestamp_offset = self._bucket_duration
 
     def _parse_alignment(self) -> int:
+        query = self._range_query
         if self._alignment is None:
             return 0
-        end = _BUCKET_POSITION_BY_KEYWORD.get(self._alignment)
-        if end not in (b"-", b"+"):
-            time = parse_timestamp(self._alignment)
-            if time is None:
-                raise Error("TSDB: unknown ALIGN parameter")
-            return time
-        if self._range_query._is_unbounded_by_side[end]:
-            which = "start" if end == b"-" else "end"
-            raise Error(f"TSDB: {which} alignment can only be used with explicit {which} timestamp")
-        return self._range_query.start if end == b"-" else self._range_query.end
+        if self._alignment in _START_KEYWORDS:
+            if not query.has_explicit_start:
+                raise Error("TSDB: start alignment can only be used with explicit start timestamp")
+            return query.start
+        if self._alignment in _END_KEYWORDS:
+            if not query.has_explicit_end:
+                raise Error("TSDB: end alignment can only be used with explicit end timestamp")
+            return query.end
+        time = parse_timestamp(self._alignment)
+        if time is None:
+            raise Error("TSDB: unknown ALIGN parameter")
+        return time
 
 
 def parse_range_query(start: bytes, end: bytes, arguments: Sequence[bytes] = ()) -> RangeQuery:

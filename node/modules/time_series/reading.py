@@ -1,11 +1,10 @@
 """Commands that read a single time series."""
 
-from copy import copy
 from math import isnan
 from typing import Any, Final
 
 from ....extension import Error, Key, RawReply, Status, command, peek, resp_version
-from .aggregations import Samples, aggregate_into_buckets, join_aggregation_columns
+from .aggregations import Aggregation, Samples, aggregate_into_buckets, join_aggregation_columns
 from .options import RangeQuery, parse_range_query
 from .samples import CompactionRule
 from .series import Series
@@ -78,20 +77,20 @@ def _open_bucket_sample(name: bytes, series: Series) -> tuple[int, float] | None
 
 def query_samples(name: bytes, series: Series, query: RangeQuery) -> Samples:
     """Return the requested samples, ignoring COUNT."""
-    if len(query.aggregations) < 2:
-        return _query_single_aggregation(name, series, query)
-    columns = []
-    single = copy(query)
-    for aggregation in query.aggregations:
-        single.first_aggregation = aggregation
-        columns.append(_query_single_aggregation(name, series, single))
+    if not query.aggregations:
+        return _query_column(name, series, query, aggregation=None)
+    if len(query.aggregations) == 1:
+        return _query_column(name, series, query, query.aggregations[0])
+    columns = [_query_column(name, series, query, each) for each in query.aggregations]
     return join_aggregation_columns(columns, query.aggregations)
 
 
-def _query_single_aggregation(name: bytes, series: Series, query: RangeQuery) -> Samples:
+def _query_column(
+    name: bytes, series: Series, query: RangeQuery, aggregation: Aggregation | None
+) -> Samples:
+    """Return the results of one of the query's aggregations, or the samples themselves."""
     start = query.start
     end = query.end
-    aggregation = query.first_aggregation
     needs_neighbors = aggregation is not None and (
         query.includes_empty_buckets or aggregation.name == "twa"
     )
@@ -99,7 +98,9 @@ def _query_single_aggregation(name: bytes, series: Series, query: RangeQuery) ->
     if not query.is_filtered and (aggregation is None or aggregation.includes_non_nan):
         samples = series.range_with_neighbors(start, end, int(needs_neighbors))
     if samples is None:
-        samples = series.filtered_range_with_neighbors(start, end, query.passes_filters)
+        samples = series.filtered_range_with_neighbors(
+            start, end, query.make_sample_filter(aggregation)
+        )
         if not needs_neighbors:
             samples = samples.between(start, end)
     if query.includes_latest_bucket and end > series.last_sample_time:
