@@ -56,6 +56,7 @@ def _reply_cached_estimate(call: Call) -> None:
     """Reply with the cached estimate if there is a single key and its cache is valid."""
     if call.arg_count == 2:
         text = call.key_string(1)
+        # Bytes 8 to 15 hold the estimate, little-endian. Its highest bit marks it as outdated.
         if call.is_key_missing or (is_hyperloglog(text) and byte_at(text, 15) < 128):
             estimate: int = 0
             for index in range(15, 7, -1):

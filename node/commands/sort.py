@@ -74,6 +74,7 @@ def _run_sort(call: Call, may_store: bool) -> None:
     is_unsorted: bool = False
     offset = 0
     limit = -1
+    # The indexes of the arguments after BY and STORE, or 0 if absent. GET patterns are remembered.
     by = 0
     destination = 0
     index = 2

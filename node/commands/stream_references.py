@@ -1,6 +1,9 @@
 """XDELEX and XACKDEL, which take consumer groups into account when deleting entries.
 
 The resulting deletions and acknowledgments are propagated as XDEL and XACK.
+
+The reply has a code for each ID: 1 if the entry was deleted, 2 if it was kept because a group still
+needs it, and -1 if it wasn't found.
 """
 
 from typing import Final

@@ -43,7 +43,7 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
         self._value_pages: list[list[bytes]] = []
         self._value_bytes = 0
         self.count = 0
-        #: The index that ARINSERT writes to next, or END if there is no room left.
+        #: The index that ARINSERT writes to next, or `MAX_ARRAY_LENGTH` if there is no room left.
         self.next_insert_index = 0
 
     @property

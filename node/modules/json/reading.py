@@ -141,7 +141,7 @@ def _indent_json(text: bytes, indent: bytes, newline: bytes, space: bytes) -> by
 
 
 def parse_reply_format(arg: bytes, default_format: bytes) -> bytes:
-    """Parse the FORMAT option, which must be `text` or one of the RESP3 formats."""
+    """Parse the FORMAT option, which must be `default_format` or one of the RESP3 formats."""
     if resp_version() < 3:
         raise Error("FORMAT argument is not supported on RESP2")
     if arg.upper() not in (default_format, b"EXPAND1", b"EXPAND"):

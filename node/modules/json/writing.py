@@ -4,6 +4,10 @@ For a path that starts with `$`, the reply is a list with one element per match.
 it is the last of those elements.
 
 Cached documents are modified in place, so a command must not fail after making its first change.
+
+`root` is a list whose only element is the parsed document. That gives the document a container like
+any other value, so the same code can replace either. `copies` yields a newly parsed list of the
+request's values for each location that receives them.
 """
 
 import math

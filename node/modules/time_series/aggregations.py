@@ -42,7 +42,7 @@ class SampleSlice(NamedTuple):
 
     times: Sequence[int]
     values: Sequence[float]
-    #: The bounds of the slice. `last` is exclusive.
+    #: The bounds of the slice. `stop_index` is exclusive.
     start_index: int
     stop_index: int
     start_time: int

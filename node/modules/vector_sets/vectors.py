@@ -272,7 +272,7 @@ class VectorSet(Value, name="vectorset", version=1000):
             columns = parts.integer(1)
             projection = np.frombuffer(parts.string(), "<f4").reshape(dimensions, columns)
             if not np.isfinite(projection).all():
-                raise ValueError("a projection matrix that does not reduce the dimension")
+                raise ValueError("a projection matrix with an infinite number or NaN")
         rows = bytearray()
         sizes = bytearray()
         names = []
