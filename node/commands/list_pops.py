@@ -108,7 +108,7 @@ def _pop_from_first_nonempty(
 
     Return False if all lists are empty.
     """
-    has_count = count != _NO_COUNT
+    has_count: bool = count != _NO_COUNT
     for index in range(first_key, end):
         value = list_at(call, index)
         if value.size:
@@ -355,7 +355,7 @@ def _move_or_block(call: Call, from_left: bool, to_left: bool) -> None:
     timeout_index = call.arg_count - 1
     timeout_ms = call.timeout_arg_ms(timeout_index)
     if _move_one_element(call, from_left, to_left):
-        has_directions = call.arg_count > 4
+        has_directions: bool = call.arg_count > 4
         call.propagate_as(b"LMOVE" if has_directions else b"RPOPLPUSH", timeout_index - 1)
         for index in range(1, timeout_index):
             call.propagate_arg(call.arg(index))

@@ -99,7 +99,7 @@ def _pop_from_first_nonempty(
 
     The reply starts with the key.
     """
-    has_count = count != _NO_COUNT
+    has_count: bool = count != _NO_COUNT
     for index in range(first_key, end):
         zset = zset_at(call, index)
         if zset.size:
