@@ -7,11 +7,11 @@ part of the result is missing, and its `note` field explains why.
 import threading
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from attrs import frozen
+from attrs import field, frozen
 
 from ...node.cluster_client.nodes import parse_info_fields
 from ..admin.commands.hotkeys import parse_hotkeys_info
@@ -20,31 +20,22 @@ from ..admin.failures import AdminError
 from ..admin.load_samples import NodeInfoSample
 from ..admin.scanning import TopKeys
 from ..admin.screen import Json
-from ..common.wire import Reply
 from ..observe.miss_ratio import combine_curves, parse_curve
 from .compression import actual_compression_saving
-from .names import escape_bytes, split_key_segments
-from .nodes import CLIENT_NAME, Node, NodePool, as_text, run_on_each_node
+from .names import escape_bytes
+from .nodes import Node, NodePool, as_text, run_on_each_node
+from .slow_commands import SlowLogReader, summarize_slow_logs
 
 _INFO_SECTIONS: Final = ("stats", "memory", "keyspace", "commandstats", "hotkeys")
 _MAX_ROWS_SHOWN: Final = 5
-_SLOWLOG_ENTRY_COUNT: Final = 128
-_SLOWLOG_POLL_INTERVAL_S: Final = 5.0
-_SLOWLOG_WINDOW_S: Final = 15 * 60
-#: Minimum and maximum interval between the two samples used to compute a rate.
-_RATE_SAMPLE_GAP_RANGE_S: Final = (0.5, 30.0)
+#: A rate is only computed from two samples that are within this range of each other.
+_RATE_SAMPLE_GAP_MIN_S: Final = 0.5
+_RATE_SAMPLE_GAP_MAX_S: Final = 30.0
 _SHARE_TO_BASIS_POINTS: Final = 10_000
-#: The entry for evicted keys among the rates of commands. No command has this name.
-_EVICTIONS: Final = "#evicted"
 #: Housekeeping commands from nodes and monitoring tools, in addition to those `NodeInfoSample`
 #: excludes.
 _HOUSEKEEPING_COMMANDS: Final = frozenset(
     {"ping", "client", "readwrite", "auth", "select", "hello"}
-)
-#: Commands that nodes send to each other or that set up a connection, rather than an application's
-#: requests. So are the commands that start with an underscore, such as `_FT.READ`.
-_INTERNAL_COMMANDS: Final = frozenset(
-    {"REPLCONF", "PSYNC", "SYNC", "READWRITE", "READONLY", "ASKING"}
 )
 
 
@@ -59,34 +50,38 @@ class _NodeStats:
 
 
 @frozen
-class _SlowLogEntry:
-    """A slow log entry."""
+class _Rates:
+    """The rates of one or more nodes, per second."""
 
-    timestamp_s: int
-    duration_us: int
-    command: str
-    key: bytes | None
+    calls_by_command: Counter[str] = field(factory=Counter)
+    evictions: int = 0
+
+    @property
+    def requests(self) -> int:
+        return self.calls_by_command.total()
 
 
 @frozen
-class _SlowLog:
-    """A node's slow log, as it was last read."""
+class _HotKey:
+    name: bytes
+    #: The key's share of its node's requests.
+    share: float
+    node_number: int
 
-    read_at_s: float = 0.0
-    #: None if SLOWLOG was rejected.
-    entries: list[_SlowLogEntry] | None = None
+    def as_json(self) -> Json:
+        return {"key": escape_bytes(self.name), "share": self.share, "node": self.node_number}
 
 
 class ActivityMonitor:
-    """Polls the nodes, and keeps the previous samples in order to compute rates."""
+    """Polls the nodes, and assembles the results for the page."""
 
     def __init__(self, nodes: NodePool) -> None:
         self._nodes = nodes
+        #: Guards the three objects below, so that polls run one at a time.
         self._lock = threading.Lock()
-        self._previous_stats: dict[Node, _NodeStats] = {}
-        self._slow_logs: dict[Node, _SlowLog] = {}
-        self._zone_by_node: dict[Node, str] = {}
-        self._first_key_index_by_command: dict[bytes, int] = {}
+        self._rate_meter = _RateMeter()
+        self._slow_log_reader = SlowLogReader()
+        self._plan_reader = _PlanReader(nodes)
         #: Keys that were hot or slow. These are often large, but too rare to show up in a random
         #: sample.
         self.hot_or_slow_keys: list[bytes] = []
@@ -98,16 +93,17 @@ class ActivityMonitor:
         with self._lock:
             answered = dict(run_on_each_node(nodes.members, self._poll_node, notes))
             stats_by_node = {node: stats for node, stats in answered.items() if stats is not None}
-            rates = self._command_rates(stats_by_node)
-            hot, hot_keys = _hot_keys_summary(stats_by_node, rates)
-            slow, slow_keys = self._slowest_commands(list(answered))
-            self.hot_or_slow_keys = hot_keys + slow_keys
-            plan = self._maybe_cluster_plan(list(answered)) if nodes.is_cluster else None
+            rates_by_node = self._rate_meter.update(stats_by_node)
+            hot_keys = _hottest_keys(stats_by_node, rates_by_node)
+            slow_logs = [self._slow_log_reader.logs[node] for node in answered]
+            slow_commands = summarize_slow_logs(slow_logs, time.time())
+            self.hot_or_slow_keys = [key.name for key in hot_keys] + slow_commands.key_names
+            plan = self._plan_reader.read(list(answered))
         samples = [stats.sample for stats in stats_by_node.values()]
         if answered and not stats_by_node:
             notes.append("The server refuses INFO, so load statistics are unavailable.")
         databases = sum((Counter(each.keys_by_database) for each in samples), Counter[int]())
-        requests = sum(rates.values(), Counter[str]())
+        rates = _sum_rates(rates_by_node.values())
         return {
             "server": str(nodes.seeds[0]),
             "is_cluster": nodes.is_cluster,
@@ -126,177 +122,140 @@ class ActivityMonitor:
             "databases": sorted({*databases, nodes.database}),
             "keys": databases[nodes.database] if stats_by_node else None,
             "counts_as_use": any(node.reads_count_as_access for node in answered),
-            "requests_per_second": _request_rate(requests) if rates else None,
-            "hot": hot,
-            "slow": slow,
-            "misses": _miss_ratio_summary(samples, requests[_EVICTIONS] if rates else None),
+            "requests_per_second": rates.requests if rates_by_node else None,
+            "hot": _hot_keys_summary(hot_keys, rates, stats_by_node.values()),
+            "slow": slow_commands.as_json(),
+            "misses": _miss_ratio_summary(samples, rates.evictions if rates_by_node else None),
             "compression": actual_compression_saving(samples),
             "plan": plan,
             "notes": notes,
         }
 
-    def _maybe_cluster_plan(self, nodes: Sequence[Node]) -> Json:
-        """Return a self-managing cluster's plan and the node numbers in each zone, or None."""
-        if not nodes:
+    def _poll_node(self, node: Node) -> _NodeStats | None:
+        """Read a node's slow log if that is due. Return its statistics if it is a primary."""
+        if self._slow_log_reader.is_due(node):
+            self._slow_log_reader.read(node)
+        elif node.last_error is not None:
+            # A replica gets no other command, and would count as having answered.
+            node.call_pipeline([("PING",)])
+        return _read_stats(node) if node in self._nodes.primaries else None
+
+
+def _read_stats(node: Node) -> _NodeStats | None:
+    """Return a node's statistics, or None if it refuses INFO."""
+    with node.lock:
+        # Request one section at a time, so that the node can serve other clients in between.
+        replies = [node.call_pipeline([("INFO", section)])[0] for section in _INFO_SECTIONS]
+        own_calls = node.sent_command_counts.copy()
+    text = "\n".join(as_text(each) for each in replies if isinstance(each, bytes))
+    sample = NodeInfoSample(time.monotonic(), parse_info_fields(text))
+    calls = sample.calls_by_command
+    calls.subtract({name: count for name, count in own_calls.items() if name in calls})
+    return _NodeStats(sample, text, calls) if text else None
+
+
+class _RateMeter:
+    """Computes rates by comparing each node's statistics with earlier ones."""
+
+    def __init__(self) -> None:
+        self._previous_stats: dict[Node, _NodeStats] = {}
+
+    def update(self, stats_by_node: Mapping[Node, _NodeStats]) -> dict[Node, _Rates]:
+        """Record new statistics, and return the rates of the nodes that have suitable old ones."""
+        rates = {}
+        for node, stats in stats_by_node.items():
+            before = self._previous_stats.setdefault(node, stats)
+            seconds = stats.sample.taken_at_s - before.sample.taken_at_s
+            if seconds < _RATE_SAMPLE_GAP_MIN_S:
+                continue
+            self._previous_stats[node] = stats
+            if seconds <= _RATE_SAMPLE_GAP_MAX_S:
+                rates[node] = _rates_between(before, stats, seconds)
+        return rates
+
+
+def _rates_between(before: _NodeStats, after: _NodeStats, seconds: float) -> _Rates:
+    """Return a node's rates. A counter that has decreased, as after a restart, has no rate."""
+    calls = Counter[str]()
+    for name, count in after.calls_by_command.items():
+        rate = round((count - before.calls_by_command[name]) / seconds)
+        if rate > 0 and name not in _HOUSEKEEPING_COMMANDS:
+            calls[name] = rate
+    evicted = after.sample.info_int("evicted_keys") - before.sample.info_int("evicted_keys")
+    return _Rates(calls, evictions=max(0, round(evicted / seconds)))
+
+
+def _sum_rates(rates: Collection[_Rates]) -> _Rates:
+    return _Rates(
+        sum((each.calls_by_command for each in rates), Counter[str]()),
+        evictions=sum(each.evictions for each in rates),
+    )
+
+
+class _PlanReader:
+    """Reads the plan of a self-managing cluster, and the zones of its nodes."""
+
+    def __init__(self, nodes: NodePool) -> None:
+        self._nodes = nodes
+        #: Each zone is only read once, so an unreachable node keeps its last known zone.
+        self._zone_by_node: dict[Node, str] = {}
+
+    def read(self, reachable: Sequence[Node]) -> Json:
+        """Return the plan and the node numbers in each zone, or None if there is no plan."""
+        if not (self._nodes.is_cluster and reachable):
             return None
         # Prefer a node with slots, since a node that has just lost its disk may have no plan yet.
-        source = next((node for node in nodes if node.slots), nodes[0])
+        source = next((node for node in reachable if node.slots), reachable[0])
         # Ignore errors. The user may not have permission, and if the node has just failed, the
         # next poll reports that.
         with suppress(AdminError):
             if (plan := maybe_read_cluster_plan(source)) is not None:
-                return {**plan.as_json(), "zones": self._nodes_by_zone(nodes)}
+                self._read_unknown_zones(reachable)
+                return {**plan.as_json(), "zones": self._node_numbers_by_zone()}
         return None
 
-    def _nodes_by_zone(self, nodes: Sequence[Node]) -> Json:
-        for node in nodes:
+    def _read_unknown_zones(self, reachable: Sequence[Node]) -> None:
+        for node in reachable:
             if node not in self._zone_by_node:
                 self._zone_by_node[node] = node.info("server").get("availability_zone", "")
-        # Unreachable nodes keep their last known zone.
-        zones = [
-            (self._zone_by_node.get(node, ""), node.display_number) for node in self._nodes.members
-        ]
-        names = sorted({name for name, _ in zones if name})
-        return {name: [number for zone, number in zones if zone == name] for name in names}
 
-    def _poll_node(self, node: Node) -> _NodeStats | None:
-        """Read a node's slow log if that is due. Return its statistics if it is a primary."""
-        slow_log = self._slow_logs.get(node, _SlowLog())
-        if time.monotonic() > slow_log.read_at_s + _SLOWLOG_POLL_INTERVAL_S:
-            (reply,) = node.call_pipeline([("SLOWLOG", "GET", _SLOWLOG_ENTRY_COUNT)])
-            entries = self._parse_slow_log(node, reply) if isinstance(reply, list) else None
-            self._slow_logs[node] = _SlowLog(time.monotonic(), entries)
-        elif node.last_error is not None:
-            node.call_pipeline([("PING",)])
-        if node not in self._nodes.primaries:
-            return None
-        with node.lock:
-            # Request one section at a time, so that the node can serve other clients in between.
-            replies = [node.call_pipeline([("INFO", section)])[0] for section in _INFO_SECTIONS]
-            own_calls = node.sent_command_counts.copy()
-        text = "\n".join(as_text(each) for each in replies if isinstance(each, bytes))
-        sample = NodeInfoSample(time.monotonic(), parse_info_fields(text))
-        calls = sample.calls_by_command
-        calls.subtract({name: count for name, count in own_calls.items() if name in calls})
-        return _NodeStats(sample, text, calls) if text else None
-
-    def _command_rates(self, stats_by_node: Mapping[Node, _NodeStats]) -> dict[Node, Counter[str]]:
-        """Return each node's calls per second by command, with evictions under `_EVICTIONS`."""
-        rates = {}
-        shortest_s, longest_s = _RATE_SAMPLE_GAP_RANGE_S
-        for node, stats in stats_by_node.items():
-            before = self._previous_stats.setdefault(node, stats)
-            seconds = stats.sample.taken_at_s - before.sample.taken_at_s
-            if seconds >= shortest_s:
-                self._previous_stats[node] = stats
-            if shortest_s <= seconds <= longest_s:
-                counts = {
-                    name: count - before.calls_by_command[name]
-                    for name, count in stats.calls_by_command.items()
-                }
-                evicted_before = before.sample.info_int("evicted_keys")
-                counts[_EVICTIONS] = stats.sample.info_int("evicted_keys") - evicted_before
-                # The unary plus drops the rates that aren't positive.
-                rates[node] = +Counter(
-                    {
-                        name: round(count / seconds)
-                        for name, count in counts.items()
-                        if name not in _HOUSEKEEPING_COMMANDS
-                    }
-                )
-        return rates
-
-    def _parse_slow_log(self, node: Node, entries: Sequence[Reply]) -> list[_SlowLogEntry]:
-        found = []
-        for entry in entries:
-            # An entry has an ID, a time, a duration, the request, an address and a client name.
-            match entry:
-                case [_, _, _, _, _, client, *_] if client == CLIENT_NAME:
-                    continue
-                case [_, int(at_s), int(microseconds), [bytes(name), *arguments], *_]:
-                    position = self._first_key_position(node, name.lower())
-                    key = arguments[position - 1] if 0 < position <= len(arguments) else None
-                    key_name = key if isinstance(key, bytes) else None
-                    found.append(
-                        _SlowLogEntry(at_s, microseconds, escape_bytes(name.upper()), key_name)
-                    )
-        return found
-
-    def _first_key_position(self, node: Node, name: bytes) -> int:
-        """Return the position of a command's first key, or 0 if it has none or is unknown."""
-        if name not in self._first_key_index_by_command:
-            match node.call_pipeline([("COMMAND", "INFO", name)]):
-                case [[[_, _, _, int(position), *_]]]:
-                    self._first_key_index_by_command[name] = position
-        return self._first_key_index_by_command.setdefault(name, 0)
-
-    def _slowest_commands(self, nodes: Sequence[Node]) -> tuple[Json, list[bytes]]:
-        """Return the slowest commands, grouped by command and key pattern, and their keys."""
-        logs = {node: self._slow_logs[node].entries for node in nodes}
-        groups: dict[tuple[str, tuple[str, ...]], list[tuple[_SlowLogEntry, Node]]] = {}
-        internal_us = 0
-        for node, entries in logs.items():
-            for entry in entries or ():
-                if entry.timestamp_s <= time.time() - _SLOWLOG_WINDOW_S:
-                    continue
-                if entry.command in _INTERNAL_COMMANDS or entry.command.startswith("_"):
-                    internal_us = max(internal_us, entry.duration_us)
-                else:
-                    parts = () if entry.key is None else split_key_segments(entry.key)
-                    groups.setdefault((entry.command, parts), []).append((entry, node))
-        worst = [
-            (*max(group, key=lambda pair: pair[0].duration_us), len(group))
-            for group in groups.values()
-        ]
-        worst = sorted(worst, key=lambda row: -row[0].duration_us)[:_MAX_ROWS_SHOWN]
-        rows: list[Json] = [
-            {
-                "command": entry.command,
-                "key": None if entry.key is None else escape_bytes(entry.key),
-                "node": node.display_number,
-                "count": count,
-                "ms": entry.duration_us / 1000,
-            }
-            for entry, node, count in worst
-        ]
-        is_refused = None in logs.values()
-        note = "The server refuses SLOWLOG to this user." if is_refused else None
-        keys = [entry.key for entry, _, _ in worst if entry.key is not None]
-        return {"commands": rows, "internal_ms": internal_us / 1000, "note": note}, keys
+    def _node_numbers_by_zone(self) -> Json:
+        numbers: dict[str, list[int]] = {}
+        for node in self._nodes.members:
+            if zone := self._zone_by_node.get(node):
+                numbers.setdefault(zone, []).append(node.display_number)
+        return dict(sorted(numbers.items()))
 
 
-def _request_rate(rates: Counter[str]) -> int:
-    return rates.total() - rates[_EVICTIONS]
+def _hottest_keys(
+    stats_by_node: Mapping[Node, _NodeStats], rates_by_node: Mapping[Node, _Rates]
+) -> list[_HotKey]:
+    hottest = TopKeys(_MAX_ROWS_SHOWN)
+    for node, stats in stats_by_node.items():
+        is_idle = node in rates_by_node and not rates_by_node[node].requests
+        if is_idle:
+            continue  # It keeps reporting the hot keys of its last requests indefinitely.
+        for share, key in parse_hotkeys_info(stats.info_text):
+            hottest.add(round(share * _SHARE_TO_BASIS_POINTS), key, str(node.display_number))
+    return [
+        _HotKey(key, basis_points / _SHARE_TO_BASIS_POINTS, int(node_number))
+        for basis_points, key, node_number in hottest.highest_first()
+    ]
 
 
 def _hot_keys_summary(
-    stats_by_node: Mapping[Node, _NodeStats], rates: Mapping[Node, Counter[str]]
-) -> tuple[Json, list[bytes]]:
-    """Return a summary of the hottest keys and busiest commands, and the hot keys' names."""
-    hottest = TopKeys(_MAX_ROWS_SHOWN)
-    for node, stats in stats_by_node.items():
-        # Skip idle nodes, which keep reporting the hot keys of their last requests indefinitely.
-        if node not in rates or _request_rate(rates[node]):
-            for share, key in parse_hotkeys_info(stats.info_text):
-                hottest.add(round(share * _SHARE_TO_BASIS_POINTS), key, str(node.display_number))
-    found = hottest.highest_first()
-    commands = sum(rates.values(), Counter[str]())
-    del commands[_EVICTIONS]
-    reports_hot_keys = bool(stats_by_node) and all(
-        "# Hotkeys" in stats.info_text for stats in stats_by_node.values()
-    )
-    summary: Json = {
-        "keys": [
-            {"key": escape_bytes(key), "share": units / _SHARE_TO_BASIS_POINTS, "node": int(number)}
-            for units, key, number in found
-        ],
+    hot_keys: Sequence[_HotKey], rates: _Rates, stats: Collection[_NodeStats]
+) -> Json:
+    """Return the hottest keys and the busiest commands."""
+    reports_hot_keys = bool(stats) and all("# Hotkeys" in each.info_text for each in stats)
+    return {
+        "keys": [key.as_json() for key in hot_keys],
         "commands": [
             {"command": name.upper(), "per_second": count}
-            for name, count in commands.most_common(_MAX_ROWS_SHOWN)
+            for name, count in rates.calls_by_command.most_common(_MAX_ROWS_SHOWN)
         ],
         "note": None if reports_hot_keys else "This server does not report hot keys.",
     }
-    return summary, [key for _, key, _ in found]
 
 
 def _miss_ratio_summary(samples: Sequence[NodeInfoSample], evicted_per_second: int | None) -> Json:
