@@ -8,8 +8,8 @@ requests. Where the server supports CLIENT NO-TOUCH, reading a key doesn't count
 import re
 import threading
 import time
-from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
@@ -27,6 +27,7 @@ from ..admin.connection import Connection, ConnectionOptions
 from ..admin.failures import AdminError, ReplyError, UnreachableError
 from ..admin.topology import read_cluster_nodes
 from ..common.wire import Reply, RespConnection
+from .pacing import BatchPacer
 
 #: The client name of our connections, used to filter our own commands out of the slow log.
 CLIENT_NAME: Final = b"clustrio-browse"
@@ -34,18 +35,6 @@ _REPLY_BYTES_MAX: Final = 4_000_000
 _OVERSIZED_REPLY_HEAD_BYTES: Final = 64
 #: Matches a SCAN reply up to its cursor, skipping any preceding replies to PING and ASKING.
 _SCAN_CURSOR_PATTERN: Final = re.compile(rb"(?:\+\w+\r\n)*\*2\r\n\$\d+\r\n(\d+)\r\n\*")
-#: After each batch, wait this multiple of the batch's duration, up to _BATCH_DELAY_MAX_S.
-_BATCH_DELAY_FACTOR: Final = 20
-_BATCH_DELAY_MAX_S: Final = 1.0
-#: The first batches use a shorter delay, because the initial estimate needs a few thousand keys.
-_INITIAL_SHORT_DELAY_BATCHES: Final = 60
-_SHORT_BATCH_DELAY_FACTOR: Final = 1
-#: Idle nodes also use the shorter delay. These are the interval between idle checks, and the number
-#: of commands from other clients (such as replicas) that still counts as idle.
-_IDLE_CHECK_INTERVAL_S: Final = 0.1
-_IDLE_NODE_COMMANDS_MAX: Final = 3
-#: How long to wait before repeating the idle check on a busy node.
-_BUSY_RECHECK_INTERVAL_S: Final = 2.0
 _RETRY_AFTER_FAILURE_S: Final = 2.0
 _TOPOLOGY_TTL_S: Final = 2.0
 _REDIRECTS_MAX: Final = 4
@@ -102,13 +91,7 @@ class Node(Connection):
         #: Hold this lock to use the connection for more than one pipeline.
         self.lock = threading.RLock()
         self._rate_limit_lock = threading.Lock()
-        self._batch_count = 0
-        #: `_is_idle` and `_is_busy` both stay false until the second idle check.
-        self._is_idle = False
-        self._is_busy = False
-        self._idle_checked_at_s = 0.0
-        self._other_clients_command_count: int | None = None
-        self._batch_durations_s = deque[float](maxlen=5)
+        self._pacer = BatchPacer()
         self._retry_at_s = 0.0
         self._next_batch_at_s = 0.0
         self._round_trip_s = 0.0
@@ -137,36 +120,18 @@ class Node(Connection):
                 started_s = time.monotonic()
                 found = self.call_pipeline(commands)
             ended_s = time.monotonic()
-            self._batch_durations_s.append(ended_s - started_s - self._round_trip_s)
-            # Use the median, because a single slow batch is more likely caused by this machine than
-            # by the node.
-            duration_s = sorted(self._batch_durations_s)[len(self._batch_durations_s) // 2]
-            self._batch_count += 1
-            is_short = (
-                self._check_idle(ended_s) or self._batch_count <= _INITIAL_SHORT_DELAY_BATCHES
-            )
-            factor = _SHORT_BATCH_DELAY_FACTOR if is_short else _BATCH_DELAY_FACTOR
-            self._next_batch_at_s = ended_s + min(factor * duration_s, _BATCH_DELAY_MAX_S)
+            self._pacer.record_batch(ended_s - started_s - self._round_trip_s)
+            if self._pacer.is_load_check_due(ended_s):
+                self._pacer.record_load(ended_s, self._count_commands_of_other_clients())
+            self._next_batch_at_s = ended_s + self._pacer.delay_s
             return found
 
-    def _check_idle(self, now_s: float) -> bool:
-        """Return whether other clients use the node so little that our batches won't delay them."""
-        elapsed_s = now_s - self._idle_checked_at_s
-        if elapsed_s < (_BUSY_RECHECK_INTERVAL_S if self._is_busy else _IDLE_CHECK_INTERVAL_S):
-            return self._is_idle
+    def _count_commands_of_other_clients(self) -> int | None:
+        """Return how many commands the node has processed apart from ours, or None if unknown."""
         with self.lock:
             (reply,) = self.call_pipeline([("INFO", "stats")])
             total = parse_info_fields(as_text(reply)).get("total_commands_processed", "")
-            count = int(total) - self.sent_command_counts.total() if total.isdecimal() else None
-        before = self._other_clients_command_count
-        self._other_clients_command_count = count
-        self._idle_checked_at_s = now_s
-        # The count decreases if the node rejects some of our commands. It is meaningless in that
-        # case, so don't assume that the node is idle.
-        most = _IDLE_NODE_COMMANDS_MAX * max(1, elapsed_s)
-        self._is_idle = count is not None and before is not None and abs(count - before) <= most
-        self._is_busy = not self._is_idle and (count is None or before is not None)
-        return self._is_idle
+            return int(total) - self.sent_command_counts.total() if total.isdecimal() else None
 
     def _connect(self) -> RespConnection:
         # A request may still be in progress when the view is closed.
@@ -248,8 +213,10 @@ class NodePool:
         try:
             lines = read_cluster_nodes(asked)
         except ReplyError as refusal:
-            if asked.last_error is not None or self.is_cluster or refusal.error_code == "NOAUTH":
+            is_login_failure = asked.last_error is not None or refusal.error_code == "NOAUTH"
+            if is_login_failure or self.is_cluster:
                 raise
+            # Cluster mode is disabled, or this user may not run CLUSTER NODES.
             self.members = [asked]
             self.primaries = self.members
             return
@@ -257,21 +224,17 @@ class NodePool:
             raise AdminError(f"{asked.address} is not in the cluster", "see 'clustrio status'")
         # A node may report a different address from the one that was used to reach it.
         own_id = myself_line(lines).node_id
-        lines_by_address: dict[Address, ClusterNodesLine] = {
+        lines_by_address = {
             asked.address if line.node_id == own_id else line.address: line
             for line in lines.values()
             if not line.flags & {"noaddr", "handshake"}
         }
-        owners = sorted(
-            (line for line in lines_by_address.values() if line.slots),
-            key=lambda line: line.slots.minimum(),
-        )
-        shards = {line.node_id: index for index, line in enumerate(owners)}
-        shard_of = {
-            address: shards.get(line.primary_id or line.node_id, len(shards))
-            for address, line in lines_by_address.items()
-        }
-        if not self.is_cluster and len(self.seeds) == 1:
+        self._update_members(lines_by_address)
+
+    def _update_members(self, lines_by_address: Mapping[Address, ClusterNodesLine]) -> None:
+        shard_of = _shard_indexes(lines_by_address)
+        is_first_topology = not self.is_cluster
+        if is_first_topology and len(self.seeds) == 1:
             ordered = sorted(
                 lines_by_address, key=lambda it: (not lines_by_address[it].slots, shard_of[it], it)
             )
@@ -300,12 +263,13 @@ class NodePool:
     def send_to_owner(
         self, key: bytes | None, commands: Sequence[Command], *, may_retry: bool = True
     ) -> tuple[Node, list[Reply]]:
-        """Send commands to the node that owns a key, following redirects."""
+        """Send commands to the node that owns a key, following redirects.
+
+        may_retry: whether to send them again if the owner is unreachable and has been replaced.
+        """
         self.refresh()
         node = self.owner_of(key)
-        exchange = ClusterRequest(
-            Topology([node.address]), None, *commands, retries_only_redirects=True
-        )
+        exchange = _start_exchange(node, commands)
         for _ in range(_REDIRECTS_MAX):
             send = exchange.next_step
             assert isinstance(send, Send)
@@ -319,9 +283,7 @@ class NodePool:
                 owner = self.owner_of(key)
                 if not may_retry or owner is node:
                     raise
-                exchange = ClusterRequest(
-                    Topology([owner.address]), None, *commands, retries_only_redirects=True
-                )
+                exchange = _start_exchange(owner, commands)
                 continue
             if isinstance(exchange.next_step, Done):
                 return node, exchange.next_step.replies
@@ -330,6 +292,21 @@ class NodePool:
             f"{node.address} does not serve this key (gave up after {_REDIRECTS_MAX} attempts)",
             "try again; in a cluster, the user needs permission to run CLUSTER NODES",
         )
+
+
+def _shard_indexes(lines_by_address: Mapping[Address, ClusterNodesLine]) -> dict[Address, int]:
+    """Return the index of each node's shard, in slot order. Shards without slots share the last."""
+    owners = [line for line in lines_by_address.values() if line.slots]
+    owners.sort(key=lambda line: line.slots.minimum())
+    index_by_owner_id = {line.node_id: index for index, line in enumerate(owners)}
+    return {
+        address: index_by_owner_id.get(line.primary_id or line.node_id, len(owners))
+        for address, line in lines_by_address.items()
+    }
+
+
+def _start_exchange(node: Node, commands: Sequence[Command]) -> ClusterRequest:
+    return ClusterRequest(Topology([node.address]), None, *commands, retries_only_redirects=True)
 
 
 def _run_step(exchange: ClusterRequest, node: Node, commands: Sequence[Command]) -> None:
