@@ -6,7 +6,8 @@ apply the operator's settings. `get`, `set` and `rewrite` implement the CONFIG c
 
 from .kinds import MemoryOrPercent
 from .special_kinds import HostAndPort, OutputBufferLimit, OutputBufferLimits, SavePoint
-from .store import Config, ConfigFileSystem
+from .state import ConfigFileSystem
+from .store import Config
 from .syntax import (
     CommandLine,
     CommandLineError,

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from ...node.config import Config, ConfigFileError
 from ...node.config.rewrite import RewriteError
-from ...node.config.store import replace_sentinel_lines
+from ...node.config.saving import replace_sentinel_lines
 from ...node.config.syntax import split_args
 from ...node.runtime.system.config_files import DiskFiles
 from ...node.safeguards import ALL_SAFEGUARDS, Safeguards

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.config import ConfigError
 from clustrio.node.config.rewrite import RewriteError
-from clustrio.node.config.store import replace_sentinel_lines
+from clustrio.node.config.saving import replace_sentinel_lines
 from clustrio.node.config.syntax import quote_arg
 from clustrio.tools.sentinel.config_file import parse_configuration, rewrite_state
 from clustrio.tools.sentinel.core.core import SentinelCore
