@@ -18,10 +18,15 @@ if differs(format('%d %x', 2^40, -1), '1099511627776 ffffffffffffffff') then
 
     -- Return the digits of an integer modulo 2^64. Zero has no digits.
     local function digits_of(number, base)
-        local high, low, digits = floor(number / TWO_32) % TWO_32, number % TWO_32, ''
+        local high = floor(number / TWO_32) % TWO_32
+        local low = number % TWO_32
+        local digits = ''
         while high > 0 or low > 0 do
-            low, high = high % base * TWO_32 + low, floor(high / base)
-            digits, low = built_in('%x', low % base) .. digits, floor(low / base)
+            -- Long division: the remainder of the upper half carries over into the lower half.
+            local dividend = high % base * TWO_32 + low
+            high = floor(high / base)
+            low = floor(dividend / base)
+            digits = built_in('%x', dividend % base) .. digits
         end
         return digits
     end
@@ -32,17 +37,22 @@ if differs(format('%d %x', 2^40, -1), '1099511627776 ffffffffffffffff') then
         local spaces = rep(' ', width - #text)
         return find(flags, '-', 1, true) and text .. spaces or spaces .. text
     end
-    local function format_integer(number, flags, width, precision, kind)
-        local is_signed, prefix = kind == 'd' or kind == 'i', ''
+    -- Convert a number to a 64-bit integer, with the results of x86-64 if it is out of range.
+    local function to_int64(number, is_signed)
         number = number < 0 and ceil(number) or floor(number)
-        -- These are the results of x86-64 processors for numbers that are out of range.
-        if not is_signed and number >= 2^64 then
-            number = 0
-        elseif not (number >= -2^63 and (number < 2^63 or not is_signed)) then
-            number = -2^63
-        end
-        local digits = digits_of(is_signed and number < 0 and -number or number, BASES[kind])
+        local limit = is_signed and 2^63 or 2^64
+        if number >= -2^63 and number < limit then return number end
+        if number >= limit and not is_signed then return 0 end
+        return -2^63
+    end
+    -- `precision` is the minimum number of digits, or false if the format doesn't specify one.
+    local function format_integer(number, flags, width, precision, kind)
+        local is_signed = kind == 'd' or kind == 'i'
+        number = to_int64(number, is_signed)
+        local magnitude = is_signed and number < 0 and -number or number
+        local digits = digits_of(magnitude, BASES[kind])
         digits = rep('0', (precision or 1) - #digits) .. digits
+        local prefix = ''
         if is_signed then
             prefix = sign_of(number < 0, flags)
         elseif find(flags, '#') and kind == 'o' then
@@ -50,17 +60,20 @@ if differs(format('%d %x', 2^40, -1), '1099511627776 ffffffffffffffff') then
         elseif find(flags, '#') and kind ~= 'u' and number ~= 0 then
             prefix = '0x'
         end
-        if not precision and find(flags, '^[^-]*0[^-]*$') then
+        local pads_with_zeros = not precision and find(flags, '^[^-]*0[^-]*$')
+        if pads_with_zeros then
             digits = rep('0', width - #prefix - #digits) .. digits
         end
         return padded(prefix .. digits, flags, width)
     end
+    -- Format one value. The other arguments are the parts of its specifier, as in "%-5.2d".
     local function format_one(value, flags, width, precision, kind)
-        local number, text = tonumber(value), nil
+        local number = tonumber(value)
+        local text
         if BASES[kind] then
             local count = precision ~= '' and tonumber('0' .. sub(precision, 2))
             text = format_integer(number, flags, tonumber(width) or 0, count, kind)
-        elseif find(kind, '[eEfgG]') and number - number ~= 0 then
+        elseif find(kind, '[eEfgG]') and number - number ~= 0 then  -- NaN or infinite.
             local minus, name = match(format_number(number), '^(%-?)(.*)')
             text = padded(sign_of(minus == '-', flags) .. name, flags, tonumber(width) or 0)
         else
@@ -69,6 +82,7 @@ if differs(format('%d %x', 2^40, -1), '1099511627776 ffffffffffffffff') then
         end
         return find(kind, '[XEG]') and string_library.upper(text) or text
     end
+    -- Return whether the built-in function formats these arguments alike on all systems.
     local function is_portable(values)
         for index = 2, #values do
             local number = tonumber(values[index])
@@ -78,8 +92,10 @@ if differs(format('%d %x', 2^40, -1), '1099511627776 ffffffffffffffff') then
     end
     function format(...)
         local format = built_in  -- Error messages use the name of the variable.
-        local text, values, index = format(...), {...}, 1
+        local text = format(...)
+        local values = {...}
         if is_portable(values) then return text end
+        local index = 1
         return (gsub(values[1], '%%([-+ #0]*)([0-9]*)(%.?[0-9]*)(.)', function(...)
             if select(4, ...) == '%' then return '%' end
             index = index + 1
@@ -92,14 +108,19 @@ end
 -- tonumber. With a base, Lua calls `strtoul`, whose result has 32 bits on Windows.
 if differs(tonumber('10000000000', 16), 2^40) then
     function G.tonumber(...)
-        local number, text, base = tonumber(...), ...
-        base = number and base and to_int32(tonumber(base))
-        if not base or base == 10 then return number end
+        local number = tonumber(...)
+        local text, base = ...
+        if not number or not base then return number end
+        base = to_int32(tonumber(base))
+        if base == 10 then return number end
         local sign, digits = match(text, '([+-]?)([0-9A-Za-z]+)')
+        local first_digit = base == 16 and match(digits, '^0[xX]()') or 1
+        -- The halves of an unsigned 64-bit integer, which saturates as in `strtoul`.
         local high, low = 0, 0
-        for index = base == 16 and match(digits, '^0[xX]()') or 1, #digits do
+        for index = first_digit, #digits do
             low = low * base + tonumber(sub(digits, index, index), base)
-            high, low = high * base + floor(low / TWO_32), low % TWO_32
+            high = high * base + floor(low / TWO_32)
+            low = low % TWO_32
             if high >= TWO_32 then return 2^64 end
         end
         if sign == '-' and high + low > 0 then high, low = TWO_32 - high, -low end
@@ -110,7 +131,8 @@ end
 -- tostring. Windows shows addresses in upper case and without a prefix.
 if differs(match(tostring(G), '0x'), '0x') then
     function G.tostring(...)
-        local text, value = tostring(...), ...
+        local text = tostring(...)
+        local value = ...
         if type(value) == 'number' and value ~= value then return (format_number(value)) end
         local meta = real_metatable(value)
         if type(value) == 'string' or meta and rawget(meta, '__tostring') then return text end
@@ -123,62 +145,90 @@ end
 -- bytes above 127 as Latin-1 characters. `string.lower` would then corrupt UTF-8.
 if differs(find('\192\201\224\233', '%a'), nil) then
     local char, gmatch = string.char, string.gmatch
-    -- The ranges of ASCII characters that each class stands for, such as "0-9" for "%d".
-    local RANGES = {}
-    for letter in gmatch('acdlpsuwxACDLPSUWX', '.') do
-        local ranges, first = find('\0', '%' .. letter) and '%z' or '', nil
+    local HYPHEN = 45
+    -- Return whether a byte is in the class with this letter. Upper case negates a class.
+    local function is_in_class(code, letter)
+        if code < 128 then return find(char(code), '%' .. letter) end
+        return letter ~= lower(letter)
+    end
+    -- Return the members of a class as ranges, such as "0-9" for "d".
+    local function ranges_of(letter)
+        -- A pattern can't contain a zero byte.
+        local ranges = find('\0', '%' .. letter) and '%z' or ''
+        local range_start
         for code = 1, 256 do
-            local is_member = code < 128 and find(char(code), '%' .. letter)
-                or code >= 128 and code < 256 and letter ~= lower(letter)
-            if is_member then
-                first = first or code
-            elseif first then
-                ranges, first = ranges .. char(first, 45, code - 1), nil
+            if code < 256 and is_in_class(code, letter) then
+                range_start = range_start or code
+            elseif range_start then
+                ranges = ranges .. char(range_start, HYPHEN, code - 1)
+                range_start = nil
             end
         end
-        RANGES['%' .. letter] = ranges
+        return ranges
     end
+    local RANGES = {}
+    for letter in gmatch('acdlpsuwxACDLPSUWX', '.') do RANGES['%' .. letter] = ranges_of(letter) end
 
+    -- Return the escape sequence or the single character at a position.
+    local function token_at(pattern, cursor)
+        return match(pattern, '^%%.', cursor) or sub(pattern, cursor, cursor)
+    end
+    -- Convert the members of a set and its "]", add them to `parts`, and return the next position.
+    local function convert_set(pattern, first_member, parts)
+        local cursor = first_member
+        while cursor <= #pattern do
+            local token = token_at(pattern, cursor)
+            if token == ']' and cursor > first_member then
+                parts[#parts + 1] = token
+                return cursor + 1
+            end
+            if #token == 1 then
+                -- Copy a range as a whole. If it ends with "%", the next character isn't a class.
+                token = match(pattern, '^.%-%%.', cursor) or match(pattern, '^.%-[^%]]', cursor)
+                    or token
+            end
+            parts[#parts + 1] = RANGES[token] or token
+            cursor = cursor + #token
+        end
+        return cursor
+    end
     -- Return a pattern with ranges instead of classes. A malformed pattern stays malformed.
     local function without_classes(pattern)
-        local parts, cursor, set_start = {}, 1, nil
+        local parts = {}
+        local cursor = 1
         while cursor <= #pattern do
-            local part = match(pattern, '^%%.', cursor) or sub(pattern, cursor, cursor)
-            if not set_start then
-                part = match(pattern, '^%%b..', cursor) or match(pattern, '^%[%^?', cursor) or part
-                if sub(part, 1, 1) == '[' then set_start = cursor + #part end
-                parts[#parts + 1] = RANGES[part] and '[' .. RANGES[part] .. ']' or part
-            elseif part == ']' and cursor > set_start then
-                parts[#parts + 1], set_start = part, nil
+            local set_opening = match(pattern, '^%[%^?', cursor)
+            if set_opening then
+                parts[#parts + 1] = set_opening
+                cursor = convert_set(pattern, cursor + #set_opening, parts)
             else
-                -- If a range ends with "%", the next character isn't a class.
-                part = #part == 1 and (match(pattern, '^.%-%%.', cursor)
-                    or match(pattern, '^.%-[^%]]', cursor)) or part
-                parts[#parts + 1] = RANGES[part] or part
+                local token = match(pattern, '^%%b..', cursor) or token_at(pattern, cursor)
+                parts[#parts + 1] = RANGES[token] and '[' .. RANGES[token] .. ']' or token
+                cursor = cursor + #token
             end
-            cursor = cursor + #part
         end
         return concat(parts)
     end
-    local CACHED_MAX = 200
+    local CACHED_PATTERNS_MAX = 200
+    local CACHED_PATTERN_BYTES_MAX = 200
     local cache, cached_count = {}, 0
     local function cached_without_classes(pattern)
-        local found = cache[pattern] or without_classes(pattern)
-        if not cache[pattern] and #pattern <= CACHED_MAX then
-            if cached_count == CACHED_MAX then cache, cached_count = {}, 0 end
-            cache[pattern], cached_count = found, cached_count + 1
+        if cache[pattern] then return cache[pattern] end
+        local converted = without_classes(pattern)
+        if #pattern <= CACHED_PATTERN_BYTES_MAX then
+            if cached_count == CACHED_PATTERNS_MAX then cache, cached_count = {}, 0 end
+            cache[pattern] = converted
+            cached_count = cached_count + 1
         end
-        return found
+        return converted
     end
     for _, name in ipairs{'find', 'match', 'gmatch', 'gfind', 'gsub'} do
         local plain = string[name]
         string_library[name] = function(...)
             local text, pattern, _, is_literal = ...
             check_pattern(pattern)
-            if type(pattern) ~= 'string' or name == 'find' and is_literal
-                    or not find(pattern, '%', 1, true) then
-                return plain(...)
-            end
+            local is_pattern = type(pattern) == 'string' and not (name == 'find' and is_literal)
+            if not is_pattern or not find(pattern, '%', 1, true) then return plain(...) end
             return plain(text, cached_without_classes(pattern), select(3, ...))
         end
         -- The libraries, which are loaded later, take their functions from this table.
