@@ -114,10 +114,16 @@ class Key[V: Value]:
         self._value_type = kind
         self._database = database
         self._is_write = is_write
+        # The function only changes these attributes, or the value in place. The changes are then
+        # committed to the database.
         self._value: V | None = None
+        #: Whether `_value` is current, because it has been read or assigned since the last commit.
         self._is_value_fetched = False
+        #: Whether `_value` must replace the stored value. Otherwise, it is the stored value.
         self._is_value_assigned = False
+        #: Whether `value_or_new` has made an assignment, which `unchanged()` then cancels.
         self._is_new = False
+        #: Whether a deletion is due to `delete_after_last_element`, and needs two keyspace events.
         self._is_emptied = False
 
     @property
@@ -160,9 +166,10 @@ class Key[V: Value]:
     def has_expected_type(self) -> bool:
         """Whether the key either doesn't exist or holds a value of the expected type."""
         try:
-            return self.value is None or True
+            _ = self.value
         except WrongTypeError:
             return False
+        return True
 
     def value_or_new(self) -> V:
         """Return the value, creating a new one if the key doesn't exist.
@@ -191,6 +198,7 @@ class Key[V: Value]:
         if self._is_new and is_unchanged:
             return
         if not self._is_value_assigned:
+            # The function may have modified the stored value in place.
             if value is not None and not is_unchanged:
                 database.record_change(name, "d", event)
         elif value is not None:
