@@ -81,6 +81,7 @@ class _ArgumentConsumer:
         ]
         is_plain = not (self.is_pure_token or argument.arguments)
         self.converter = find_converter(argument, annotation) if is_plain else None
+        #: Whether the token of a chosen alternative is passed as `str` instead of `bytes`.
         self.decodes_token = annotation is str
         #: The minimum number of request arguments that it consumes.
         self.min_arg_count: int = (

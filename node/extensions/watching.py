@@ -224,6 +224,7 @@ class KeyChangeWatchers:
             self._invoke_callbacks(listeners, database, None, None)
             items = iter(database.unexpired_items(only_visible=False))
             while values := dict(islice(items, _KEYS_PER_REPORT_BATCH)):
+                # A callback without a pattern has just cleared the indexes; see `KeyIndex`.
                 if len(key_callbacks) < len(listeners):
                     self._update_indexes(database, values)
                 for key, value in values.items() if key_callbacks else ():

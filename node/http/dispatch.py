@@ -86,7 +86,7 @@ class HttpDispatch:
             )
 
     def on_batch_replies(self, batch: CommandBatch, replies: Sequence[Reply]) -> None:
-        """Process the replies to a message."""
+        """Process the replies to a batch."""
         if batch.target.needs_asking:
             replies = replies[1::2]
         start = 0

@@ -56,7 +56,7 @@ class DeclaredScriptFlags:
     def to_permissions(self, *, read_only: bool) -> ScriptPermissions:
         """Return the rules for the script's commands.
 
-        `read_only` is true for *_READ_ONLY_KEY_SPEC commands.
+        `read_only` is true for EVAL_RO, EVALSHA_RO and FCALL_RO.
         """
         flags = self.flags
         if flags is None:

@@ -1,7 +1,7 @@
 """Escape binary keys as readable text, and detect patterns in a list of keys.
 
-All functions are pure. `unescape_bytes(shown(data)) == data` holds for any bytes, so keys can be
-passed around in escaped form. `*` is the only special character in a pattern.
+All functions are pure. `unescape_bytes(escape_bytes(data)) == data` holds for any bytes, so keys
+can be passed around in escaped form. `*` is the only special character in a pattern.
 """
 
 import re

@@ -27,6 +27,7 @@ class EventStream:
         self._json_lines: list[bytes] = []
         #: The sequence number of the oldest retained event.
         self._first_sequence_number = 1
+        #: The sequence number of the last event before the newest snapshot.
         self._last_snapshot_position = 0
         self._event_added = trio.Event()
         self.reader_count = 0
