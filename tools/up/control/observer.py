@@ -1,7 +1,8 @@
 """Monitor a running cluster and record its activity in the event log.
 
 The observer collects the nodes' reports and checks whether a recovering node is back in sync. While
-a page is open, it also runs the `Prober`. Reports are ordered by timestamp rather than by arrival.
+a page is open, it also runs the `Prober` and the `TrafficMeter`. Reports are ordered by timestamp
+rather than by arrival.
 """
 
 import contextlib
@@ -25,16 +26,9 @@ from ...observe.plans import ClusterPlanReply, parse_plan
 from ...observe.poller import Poller
 from ...observe.reports import EventReport, ReportSocket
 from .losses import count_lost_writes
-from .prober import (
-    COUNTERS_COMMANDS,
-    Prober,
-    RequestCounters,
-    is_primary_durable,
-    parse_counters,
-    parse_hot_keys,
-    parse_replica_lags,
-)
+from .prober import Prober
 from .stream import EventStream
+from .traffic import TrafficMeter
 
 #: How long reports are buffered, so that those arriving out of order can be sorted.
 _REORDER_BUFFER_S: Final = 0.015
@@ -48,17 +42,9 @@ _PENDING_PLAN_POLL_S: Final = 0.15
 _LOAD_EVENT_PERIOD_S: Final = 0.1
 #: While the cluster is idle, only every fifth `load` event is emitted.
 _IDLE_LOAD_EVENT_EVERY_NTH: Final = 5
-#: Time to poll the counters of all primaries once. A round takes longer in large clusters.
-_COUNTERS_POLL_ROUND_S: Final = 1.0
-_COUNTERS_POLL_PAUSE_S: Final = 0.25
 _QUERY_TIMEOUT_S: Final = 0.5
 _TASK_RESTART_DELAY_S: Final = 1.0
 _SAMPLED_HEARTBEATS_MAX: Final = 20
-_HOT_KEYS_MAX: Final = 5
-#: Minimum share of all requests to the cluster for a key to count as hot.
-_HOT_KEY_SHARE_MIN: Final = 0.02
-#: Minimum replication lag to report. A busy replica always lags slightly.
-_REPORTED_LAG_BYTES_MIN: Final = 100_000
 
 
 class ClusterObserver:
@@ -82,14 +68,7 @@ class ClusterObserver:
         self._started_s = started_s
         self._buffered_reports: list[EventReport] = []
         self._node_report_arrived_event = trio.Event()
-        self._request_counters = RequestCounters()
-        #: The increase in the counters during the last polling round, and that round's duration.
-        self._counter_deltas = RequestCounters()
-        self._poll_round_duration_s = 1.0
-        self._replica_lag_bytes: dict[int, int] = {}
-        self._hot_keys: list[tuple[str, float]] = []
-        #: The primaries of durable shards.
-        self._durable_primaries: set[int] = set()
+        self._traffic_meter = TrafficMeter(cluster, event_log, self._query_text)
         self._poller = Poller(_QUERY_TIMEOUT_S, password=cluster.password)
         self.event_stream = EventStream(lambda: event_log.full_state_event(self.now_ms()))
 
@@ -315,7 +294,7 @@ class ClusterObserver:
             if not self._event_log.isolated_primary_successor_pairs:
                 await self.event_stream.wait_for_event_after(self.event_stream.last_sequence_number)
             for number, successor in self._event_log.isolated_primary_successor_pairs:
-                # PSYNC is disabled on this node (see `controller.py`), but `count_lost_writes`
+                # PSYNC is disabled on this node (see `without_relay.py`), but `count_lost_writes`
                 # needs it. Enabling it is safe because the node has no replicas now.
                 may_read = ("ACL", "SETUSER", "default", "+psync")
                 old = await self._query_text(number, ("INFO", "replication"), may_read)
@@ -347,7 +326,7 @@ class ClusterObserver:
         prober = Prober([node.port for node in self._cluster.nodes], self._cluster.password)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(prober.run)
-            nursery.start_soon(self._poll_counters)
+            nursery.start_soon(self._traffic_meter.run)
             last = 0
             turn = 0
             while self.event_stream.reader_count:
@@ -366,17 +345,10 @@ class ClusterObserver:
             nursery.cancel_scope.cancel()
 
     def _build_traffic_event(self) -> Event:
-        deltas = self._counter_deltas
-        reads = deltas.hits + deltas.misses
         return {
             "t": round(self.now_ms(), 1),
             "what": "load",
-            "requests": round(deltas.requests / self._poll_round_duration_s),
-            "hits": round(deltas.hits / reads, 3) if reads else None,
-            "keys": self._request_counters.key_count,
-            "hot": self._hot_keys,
-            "behind": self._replica_lag_bytes,
-            "durable": sorted(self._durable_primaries),
+            **self._traffic_meter.event_fields(),
             "beats": self._sample_heartbeats(),
         }
 
@@ -386,46 +358,3 @@ class ClusterObserver:
         pairs = [[source + 1, target + 1] for source, target in list(packets)]
         packets.clear()
         return [pair for pair in pairs if min(pair) > 0][-_SAMPLED_HEARTBEATS_MAX:]
-
-    async def _poll_counters(self) -> None:
-        """Poll the primaries for statistics about requests from the user's clients."""
-        last: dict[int, RequestCounters] = {}
-        while True:
-            started_s = trio.current_time()
-            now: dict[int, RequestCounters] = {}
-            lag_bytes: dict[int, int] = {}
-            hot: dict[int, list[tuple[str, float]]] = {}
-            owners = self._event_log.slot_owners
-            for number in owners:
-                text = await self._query_text(number, *COUNTERS_COMMANDS)
-                if text:
-                    now[number] = parse_counters(text)
-                    lag_bytes.update(parse_replica_lags(text))
-                    hot[number] = parse_hot_keys(text)
-                    if is_primary_durable(text):
-                        self._durable_primaries.add(number)
-                    else:
-                        self._durable_primaries.discard(number)
-                await trio.sleep(max(_COUNTERS_POLL_ROUND_S / len(owners), _COUNTERS_POLL_PAUSE_S))
-            self._replica_lag_bytes = {
-                node.number: lag_bytes[node.port]
-                for node in self._cluster.nodes
-                if lag_bytes.get(node.port, 0) >= _REPORTED_LAG_BYTES_MIN
-            }
-            self._request_counters = sum(now.values(), RequestCounters())
-            rates = {number: now[number] - last[number] for number in now.keys() & last.keys()}
-            self._counter_deltas = sum(rates.values(), RequestCounters())
-            self._poll_round_duration_s = trio.current_time() - started_s
-            requests = max(1, self._counter_deltas.requests)
-            keys = [
-                (key, round(share * rates[number].requests / requests, 3))
-                for number in rates
-                for key, share in hot[number]
-            ]
-            keys.sort(key=lambda pair: -pair[1])
-            self._hot_keys = [
-                pair for pair in keys[:_HOT_KEYS_MAX] if pair[1] >= _HOT_KEY_SHARE_MIN
-            ]
-            last = now
-            if not owners:
-                await trio.sleep(_COUNTERS_POLL_ROUND_S)
