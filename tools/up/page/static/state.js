@@ -40,14 +40,78 @@ export function initialState() {
   };
 }
 
-function withNodeDefaults(node) {
+// Return a node. `fields` has at least its number `n`, `id`, `addr` and `zone`.
+function withNodeDefaults(fields) {
   return {
+    // The number of the node's primary, or null if it is a primary itself.
+    primary: null,
+    // The index of the shard's color.
+    shard: undefined,
+    isSyncing: false,
+    // Whether the other nodes have forgotten this node.
+    removed: false,
+
+    // What was done to the node: a key of FAULT_LABELS, or null.
+    fault: null,
+    crashed: false,
+    // Whether the node was started after a kill, and isn't in sync yet.
+    isRestarting: false,
+
+    // The primaries that suspect the node, each as { by, t }.
     failureReports: [],
-    votes: [],
-    candidateFor: null,
+    // Whether the suspicion is due to a refused connection instead of a timeout.
+    unreachable: false,
+    // When a majority agreed that the node has failed, or false.
+    failedAt: false,
+    // How many primaries could have agreed.
+    voters: undefined,
+    // How many failure reports or votes are a majority.
+    needed: undefined,
     hasLostMajority: false,
     isFailoverBlocked: false,
-    ...node,
+
+    // During an election, the number of the primary that this node wants to replace.
+    candidateFor: null,
+    votesRequestedAt: undefined,
+    // Each vote is { by, t }.
+    votes: [],
+
+    // For the latest migration to this node: its slots at the end, and how many of them move.
+    targetSlotCount: undefined,
+    movingSlotCount: undefined,
+    // Whether that migration is the first one since the node joined.
+    isNew: false,
+    ...fields,
+  };
+}
+
+// Return an incident: an event, and everything that followed from it.
+function newIncident(event) {
+  return {
+    t: event.t,
+    kind: event.what === 'suspected' ? 'silence' : event.what,
+    n: event.n ?? event.from,
+    // The lines of its log, and the sequence number of the last event that changed it.
+    lines: [],
+    lastSeq: undefined,
+    faultyNodes: [],
+    wipedNodes: undefined,
+    isRemoval: false,
+    hasLostShard: false,
+    failedRequestCount: 0,
+    requestCount: 0,
+
+    // These are set by a failover.
+    failoverMs: undefined,
+    successor: undefined,
+    oldPrimary: undefined,
+
+    // When all slots were served again.
+    availableAt: undefined,
+    // When requests succeeded after that.
+    recoveredAt: undefined,
+    // When a self-managing cluster finished its repairs.
+    healthyAt: undefined,
   };
 }
 
@@ -124,16 +188,7 @@ function findOrStartIncident(state, event) {
   const last = state.incidents.at(-1);
   if (!INCIDENT_START_EVENTS.has(event.what)) return last;
   if (last && belongsToIncident(state, event, last)) return last;
-  const kind = event.what === 'suspected' ? 'silence' : event.what;
-  state.incidents.push({
-    t: event.t,
-    kind,
-    n: event.n ?? event.from,
-    faultyNodes: [],
-    lines: [],
-    failedRequestCount: 0,
-    requestCount: 0,
-  });
+  state.incidents.push(newIncident(event));
   if (state.incidents.length > INCIDENTS_MAX) state.incidents.shift();
   return state.incidents.at(-1);
 }
@@ -143,8 +198,6 @@ const EVENT_HANDLERS = {
     Object.assign(node, {
       fault: event.fault,
       crashed: event.by === 'crash',
-      ms: event.ms,
-      silentSince: event.t,
       failureReports: [],
       votes: [],
       candidateFor: null,
@@ -170,7 +223,6 @@ const EVENT_HANDLERS = {
   },
   suspected(state, event, node) {
     node.unreachable = Boolean(event.unreachable);
-    node.silentSince ??= event.unreachable ? event.t : event.t - state.nodeTimeout;
     if (!node.failureReports.some(report => report.by === event.by)) {
       node.failureReports.push({ by: event.by, t: event.t });
     }
@@ -229,10 +281,7 @@ const EVENT_HANDLERS = {
         id: event.id,
         addr: event.addr,
         zone: event.zone,
-        primary: null,
         shard,
-        fault: null,
-        isSyncing: false,
         ...migration,
       }),
     );
@@ -267,8 +316,6 @@ const EVENT_HANDLERS = {
         addr: node.addr,
         zone: node.zone,
         shard: node.shard,
-        primary: null,
-        fault: null,
       }),
     );
   },
