@@ -1,7 +1,6 @@
-// The page's entry point: view state, playback and input handling.
+// The page's entry point: view state, painting and input handling.
 
-import { $, reducedMotion, setHtml, setText, sizeOf } from './dom.js';
-import { StateHistory } from './history.js';
+import { $, setHtml, setText, sizeOf } from './dom.js';
 import { formatClock } from './messages.js';
 import { slotCountOf } from './nodes.js';
 import {
@@ -11,15 +10,13 @@ import {
   paintPlan,
   paintToolbar,
 } from './panels.js';
+import { Playback } from './playback.js';
 import { focusNode, nodesInRingOrder, paintAnimations, paintRing } from './ring.js';
 import { Source } from './source.js';
-import { TimeScale } from './time-scale.js';
 import { paintStats, paintTimeline, visibleRange } from './timeline.js';
 
-// A replay returns to the present this long after the end of its incident.
-const REPLAY_TAIL_MS = 3000;
-// How long a single step is played.
-const STEP_MS = 1700;
+// A smaller delay behind a live cluster isn't pointed out.
+const NOTICEABLE_LAG_MS = 1500;
 // The repaint interval for text while there are no new events.
 const IDLE_REPAINT_MS = 100;
 const SHORTCUTS = {
@@ -41,53 +38,30 @@ const source = new Source(text => {
   sourceStatus = text;
   requestAnimationFrame(paint);
 });
-const stateHistory = new StateHistory();
-const timeScale = new TimeScale(!source.isLive);
+const playback = new Playback(source, () => {
+  $('speed').value = 'auto';
+});
+// What the painting functions need besides the cluster's state.
 const view = {
-  t: 0,
-  earliestTime: 0,
-  latestTime: 0,
-  isPlaying: true,
-  pauseAt: Infinity,
-  replayEndsAt: Infinity,
-  speed: 'auto',
   selectedNode: 1,
+  // The node whose slots are to be moved, while the user is choosing the target.
   moveSource: null,
   searchedKey: '',
   hasShortcuts: true,
-  followsLive: true,
   isLive: source.isLive,
+  get t() {
+    return playback.t;
+  },
+  get incident() {
+    return playback.state.incidents.at(-1);
+  },
+  elapsedSince: t => playback.elapsedSince(t),
 };
-// Return the screen time since `t`. With reduced motion, animations finish immediately.
-view.elapsedSince = t =>
-  reducedMotion.matches ? Infinity : timeScale.toScreenTime(view.t) - timeScale.toScreenTime(t);
-
-// --- playback: a live cluster in real time, and simulations and replays in slow motion -----------
-
-function seek(t) {
-  timeScale.update(source.log);
-  view.t = t;
-  view.latestTime = Math.max(view.latestTime, t);
-  const hasChanged = stateHistory.seek(source.log, t);
-  view.earliestTime = stateHistory.earliestTime;
-  view.incident = stateHistory.state.incidents.at(-1);
-  return hasChanged;
-}
-
-// Return the cluster time to display after `elapsed` milliseconds of screen time.
-function nextClusterTime(elapsed) {
-  timeScale.update(source.log);
-  if (view.speed !== 'auto') return view.t + elapsed * view.speed;
-  if (source.isLive && view.followsLive) return presentTime();
-  return timeScale.toClusterTime(timeScale.toScreenTime(view.t) + elapsed);
-}
-
-const presentTime = () => source.now() - source.delay;
 
 // --- painting ------------------------------------------------------------------------------------
 
 function paint() {
-  const state = stateHistory.state;
+  const state = playback.state;
   if (!state.nodes.has(view.selectedNode) && state.nodes.size) {
     view.selectedNode = state.nodes.keys().next().value;
   }
@@ -99,9 +73,9 @@ function paint() {
   paintRing(state, view);
   paintText(state);
   // During playback, the animation loop paints the moving parts.
-  if (!view.isPlaying) paintAnimations(state, view);
-  setText($('go'), view.isPlaying ? '❚❚' : '▶');
-  $('go').setAttribute('aria-label', view.isPlaying ? 'Pause' : 'Play');
+  if (!playback.isPlaying) paintAnimations(state, view);
+  setText($('go'), playback.isPlaying ? '❚❚' : '▶');
+  $('go').setAttribute('aria-label', playback.isPlaying ? 'Pause' : 'Play');
   const port = +[...state.nodes.values()][0]?.addr.split(':').at(-1);
   if (port && source.isLive) {
     setHtml($('connect'), `RedisCluster("127.0.0.1", ${port})<br>redis-cli -c -p ${port}`);
@@ -114,7 +88,7 @@ function paintText(state) {
   paintIncidentLog(state, view);
   paintNodeList(state, view);
   paintStats(state);
-  paintTimeline(source.log, view, timeScale);
+  paintTimeline(source.log, playback);
 }
 
 function showToast(text) {
@@ -127,38 +101,19 @@ function showToast(text) {
 // --- mouse, touch and keyboard input -------------------------------------------------------------
 
 async function sendAction(verb, n, params = {}) {
-  if (source.isLive) {
-    goToPresent();
-  } else {
-    // An action in the past changes the run from there on.
-    view.isPlaying = true;
-    view.pauseAt = Infinity;
-    view.isActionPending = true;
-    view.latestTime = view.t;
-    stateHistory.discardSnapshotsAfter(view.t);
-  }
-  showToast(await source.act(verb, n, params, view.t));
-  view.isActionPending = false;
-}
-
-function resetSpeed() {
-  view.speed = 'auto';
-  $('speed').value = 'auto';
+  playback.beginAction();
+  if (source.isLive) paint();
+  showToast(await source.act(verb, n, params, playback.t));
+  playback.endAction();
 }
 
 function goToPresent() {
-  view.isPlaying = true;
-  view.pauseAt = Infinity;
-  view.replayEndsAt = Infinity;
-  view.followsLive = true;
-  resetSpeed();
-  timeScale.setSlowMotion(false);
-  seek(presentTime());
+  playback.goToPresent();
   paint();
 }
 
 function selectNode(n) {
-  const state = stateHistory.state;
+  const state = playback.state;
   if (view.moveSource && n !== view.moveSource && !state.nodes.get(n)?.primary) {
     const count = Math.min(1000, Math.ceil(slotCountOf(state, view.moveSource) / 2));
     const from = view.moveSource;
@@ -172,7 +127,7 @@ function selectNode(n) {
 }
 
 function runCommand(verb, n = view.selectedNode) {
-  const state = stateHistory.state;
+  const state = playback.state;
   const node = state.nodes.get(n);
   if (!node) return;
   view.selectedNode = n;
@@ -193,50 +148,18 @@ function runCommand(verb, n = view.selectedNode) {
 function resizeCluster(name, delta) {
   // Use the latest plan, because the displayed state may be in the past.
   const { shards, replicas } =
-    source.log.findLast(event => event.what === 'plan') ?? stateHistory.state.plan;
+    source.log.findLast(event => event.what === 'plan') ?? playback.state.plan;
   const shape = { shards, replicas };
   sendAction('shape', null, { ...shape, [name]: shape[name] + delta });
 }
 
 function togglePlayback() {
-  view.isPlaying = !view.isPlaying;
-  view.pauseAt = Infinity;
-  if (!view.isPlaying) view.followsLive = false;
+  playback.toggle();
   paint();
 }
 
-// Play the next or previous event, then pause.
 function stepToEvent(direction) {
-  const isEvent = event => event.what !== 'load';
-  const pastEvents = source.log.slice(0, stateHistory.appliedCount).filter(isEvent);
-  const event =
-    direction > 0
-      ? source.log.slice(stateHistory.appliedCount).find(isEvent)
-      : pastEvents.findLast(other => other.t < pastEvents.at(-1).t);
-  if (!event) return;
-  const next = source.log.find(other => isEvent(other) && other.t > event.t);
-  timeScale.setSlowMotion(true);
-  seek(event.t);
-  view.replayEndsAt = Infinity;
-  view.followsLive = false;
-  view.isPlaying = !reducedMotion.matches;
-  const end = timeScale.toClusterTime(timeScale.toScreenTime(event.t) + STEP_MS);
-  // Stop just short of the following event.
-  view.pauseAt = next ? Math.min(end, event.t + 0.999 * (next.t - event.t)) : end;
-  paint();
-}
-
-function replayFrom(t) {
-  resetSpeed();
-  view.isPlaying = true;
-  view.followsLive = false;
-  if (source.isLive) {
-    const incident = stateHistory.state.incidents.find(each => each.t === t);
-    view.replayEndsAt = incident.availableAt + REPLAY_TAIL_MS;
-  }
-  timeScale.setSlowMotion(true);
-  view.pauseAt = Infinity;
-  seek(Math.max(view.earliestTime, t - 400));
+  playback.step(direction);
   paint();
 }
 
@@ -261,16 +184,9 @@ async function copyLink() {
 // Start a new cluster and reset playback.
 async function restart(options) {
   if (!(await source.startCluster(options))) return;
-  stateHistory.reset();
-  Object.assign(view, {
-    t: 0,
-    earliestTime: 0,
-    latestTime: 0,
-    isPlaying: true,
-    pauseAt: Infinity,
-    selectedNode: 1,
-    moveSource: null,
-  });
+  playback.reset();
+  view.selectedNode = 1;
+  view.moveSource = null;
 }
 
 const BUTTON_HANDLERS = {
@@ -278,7 +194,7 @@ const BUTTON_HANDLERS = {
   next: () => stepToEvent(1),
   back: () => stepToEvent(-1),
   now: goToPresent,
-  send: () => sendAction('requests', null, { on: !stateHistory.state.isSendingRequests }),
+  send: () => sendAction('requests', null, { on: !playback.state.isSendingRequests }),
   theme: toggleTheme,
   share: copyLink,
   fresh: () => $('setup').showModal(),
@@ -300,14 +216,15 @@ document.addEventListener('click', event => {
   } else if (n || picked) {
     selectNode(+(n ?? picked));
   } else if (action === 'again') {
-    replayFrom(+t);
+    playback.replayIncident(+t);
+    paint();
   } else {
     BUTTON_HANDLERS[element.id]?.();
   }
 });
 document.addEventListener('dblclick', event => {
   const n = +event.target.closest('.node')?.dataset.n;
-  if (n) runCommand(stateHistory.state.nodes.get(n).fault ? 'heal' : 'kill', n);
+  if (n) runCommand(playback.state.nodes.get(n).fault ? 'heal' : 'kill', n);
 });
 
 function moveFocus(element, step) {
@@ -350,15 +267,12 @@ $('find').addEventListener('input', event => {
 });
 $('find').addEventListener('keydown', event => event.key === 'Escape' && event.target.blur());
 $('seek').addEventListener('input', event => {
-  const { begin } = visibleRange(view, timeScale, sizeOf($('chart')).w);
-  view.isPlaying = false;
-  view.followsLive = false;
-  const chosenTime = timeScale.toClusterTime(Math.max(begin, +event.target.value));
-  seek(Math.max(view.earliestTime, Math.min(chosenTime, view.latestTime)));
+  const { begin } = visibleRange(playback, sizeOf($('chart')).w);
+  playback.pauseAtTime(playback.timeScale.toClusterTime(Math.max(begin, +event.target.value)));
   paint();
 });
 $('speed').addEventListener('change', event => {
-  view.speed = event.target.value;
+  playback.speed = event.target.value;
 });
 $('single').addEventListener('change', event => {
   view.hasShortcuts = event.target.checked;
@@ -390,35 +304,30 @@ let lastPaintAt = 0;
 function onAnimationFrame(now) {
   const elapsed = Math.max(0, Math.min(100, now - lastFrameAt));
   lastFrameAt = now;
-  if (!stateHistory.state.nodes.size && source.log.length) {
-    seek(source.isLive ? Math.max(0, presentTime()) : 0);
+  if (!playback.state.nodes.size && source.log.length) {
+    playback.start();
     paint();
   }
-  const isAdvancing = view.isPlaying && !view.isActionPending && source.log.length;
-  if (isAdvancing) {
-    const latestTime = Math.max(presentTime(), view.t);
-    const hasChanged = seek(Math.min(latestTime, nextClusterTime(elapsed), view.pauseAt));
-    if (view.t >= view.pauseAt) togglePlayback();
-    if (view.t >= view.replayEndsAt) goToPresent();
+  if (playback.isAdvancing) {
+    const hasChanged = playback.advance(elapsed);
     if (hasChanged) {
       paint();
     } else if (now - lastPaintAt > IDLE_REPAINT_MS) {
-      paintText(stateHistory.state);
+      paintText(playback.state);
     }
     if (hasChanged || now - lastPaintAt > IDLE_REPAINT_MS) lastPaintAt = now;
-    paintAnimations(stateHistory.state, view);
+    paintAnimations(playback.state, view);
   }
-  source.prefetch(view.t);
+  source.prefetch(playback.t);
   paintClock();
   requestAnimationFrame(onAnimationFrame);
 }
 
 function paintClock() {
-  const lagMs = source.isLive ? presentTime() - view.t : 0;
-  const slowdown = view.speed === 'auto' ? timeScale.slowdownAt(view.t) : 1 / view.speed;
-  $('now').hidden = lagMs < 1500;
-  setText($('clock'), formatClock(view.t));
-  setText($('behind'), lagMs > 1500 ? `${(lagMs / 1000).toFixed(0)} s ago` : '');
+  const { lagMs, slowdown } = playback;
+  $('now').hidden = lagMs < NOTICEABLE_LAG_MS;
+  setText($('clock'), formatClock(playback.t));
+  setText($('behind'), lagMs > NOTICEABLE_LAG_MS ? `${(lagMs / 1000).toFixed(0)} s ago` : '');
   setText($('pace'), slowdown > 1 ? `shown ${Number(slowdown.toPrecision(1))} times slower` : '');
 }
 requestAnimationFrame(onAnimationFrame);

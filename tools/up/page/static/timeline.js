@@ -13,6 +13,13 @@ const SAMPLE_GAP_MAX_MS = 2500;
 const REQUEST_RATE_MIN = 10;
 const MARGIN_TOP = 46;
 const MARGIN_BOTTOM = 26;
+// These are in pixels. The widths of text are estimates.
+const LABELED_SPAN_WIDTH_MIN = 70;
+const MARKER_DISTANCE_MIN = 3;
+const CHARACTER_WIDTH = 7;
+const TIME_LABEL_WIDTH = 52;
+// Nothing is drawn further to the left.
+const LEFT_LIMIT = -99;
 
 const MARKER_LABELS = {
   fault: event =>
@@ -40,9 +47,10 @@ function hasMarker(event) {
 }
 
 // Return the chart's range in screen time: the most recent seconds, or the start of the run.
-export function visibleRange(view, timeScale, width) {
-  const latest = timeScale.toScreenTime(view.latestTime);
-  const from = timeScale.toScreenTime(view.earliestTime);
+export function visibleRange(playback, width) {
+  const { timeScale } = playback;
+  const latest = timeScale.toScreenTime(playback.latestTime);
+  const from = timeScale.toScreenTime(playback.earliestTime);
   const length = Math.min(width > 700 ? 32000 : 22000, Math.max(10000, (latest - from) * 1.15));
   const end = Math.max(latest + length * 0.04, from + length);
   return { begin: end - length, end, length };
@@ -52,12 +60,13 @@ export function visibleRange(view, timeScale, width) {
 const REDRAW_INTERVAL_MS = 100;
 let lastDraw = { drawnAt: -REDRAW_INTERVAL_MS };
 
-export function paintTimeline(log, view, timeScale) {
+export function paintTimeline(log, playback) {
+  const { timeScale } = playback;
   const { w, h } = sizeOf($('chart'));
   if (!w || !log.length) return;
-  const { begin, end, length } = visibleRange(view, timeScale, w);
+  const { begin, end, length } = visibleRange(playback, w);
   const x = t => ((timeScale.toScreenTime(t) - begin) / length) * w;
-  const last = log.findLastIndex(event => event.t <= view.latestTime);
+  const last = log.findLastIndex(event => event.t <= playback.latestTime);
   const now = performance.now();
   const isNew = lastDraw.last !== log[last] && now - lastDraw.drawnAt > REDRAW_INTERVAL_MS;
   if (isNew || lastDraw.w !== w || lastDraw.h !== h || lastDraw.length !== length) {
@@ -70,16 +79,16 @@ export function paintTimeline(log, view, timeScale) {
     'transform',
     `translate(${coord(((lastDraw.begin - begin) / length) * w)})`,
   );
-  $('hand').setAttribute('transform', `translate(${coord(x(view.t))})`);
+  $('hand').setAttribute('transform', `translate(${coord(x(playback.t))})`);
   $('hand').setAttribute('d', `M0 0V${h}`);
   const seek = $('seek');
   Object.assign(seek, {
     min: Math.max(0, begin),
     max: end,
     step: 10,
-    value: timeScale.toScreenTime(view.t),
+    value: timeScale.toScreenTime(playback.t),
   });
-  seek.setAttribute('aria-valuetext', formatClock(view.t));
+  seek.setAttribute('aria-valuetext', formatClock(playback.t));
 }
 
 function drawSlowMotionShade(left, right, height) {
@@ -102,84 +111,101 @@ function drawChart(events, timeScale, x, w, h) {
   );
 }
 
+// Return the horizontal extent and the success rate of each load sample.
+//
+// From `gapLeft` to `left`, there is no data. From `left` to `failuresLeft`, all requests count as
+// answered: if a sample spans a fault, its failures are attributed to the time after the fault.
+function sampleColumns(events, samples, x) {
+  const faultTimes = events.filter(event => event.what === 'fault').map(event => event.t);
+  return samples.map((sample, i) => {
+    const previousTime = samples[i - 1]?.t ?? sample.t - SAMPLE_INTERVAL_MS;
+    const hasGap = sample.t - previousTime >= SAMPLE_GAP_MAX_MS;
+    const since = hasGap ? sample.t - SAMPLE_INTERVAL_MS : previousTime;
+    const faultTime = faultTimes.find(t => t > since && t < sample.t);
+    return {
+      gapLeft: hasGap ? x(previousTime) : null,
+      left: x(since),
+      failuresLeft: x(faultTime ?? since),
+      right: x(sample.t),
+      successRate: sample.ok / (sample.ok + sample.refused),
+    };
+  });
+}
+
+// Return the path of a rectangle, which overlaps the next one slightly to hide the seam.
+function rectanglePath(left, right, bottom, top) {
+  return `M${coord(left)} ${coord(bottom)}V${coord(top)}H${coord(right + 0.3)}V${coord(bottom)}Z`;
+}
+
+// Label the first run of adjacent spans that is wide enough.
+function drawSpanLabel(spans, y, label, className) {
+  const runs = [];
+  for (const { left, right } of spans) {
+    const last = runs.at(-1);
+    if (last && last.right >= left - 1) {
+      last.right = right;
+    } else {
+      runs.push({ left: Math.max(0, left), right });
+    }
+  }
+  const run = runs.find(({ left, right }) => right - left > LABELED_SPAN_WIDTH_MIN);
+  return run ? text({ x: run.left + 8, y }, label, className) : '';
+}
+
 // Draw the shares of answered and failed test requests, stacked to 100%.
 function drawRequestOutcomes(events, samples, x, baseline) {
-  const faults = events.filter(event => event.what === 'fault').map(event => event.t);
-  const areas = { answered: '', failed: '', unknown: '' };
-  function add(name, a, b, low, high) {
-    areas[name] += `M${coord(a)} ${coord(low)}V${coord(high)}H${coord(b + 0.3)}V${coord(low)}Z`;
-  }
-  // Label the first area of each kind that is wide enough.
-  const runs = { answered: [], failed: [] };
-  const extendRun = (name, isPresent, a, b) => {
-    if (isPresent && runs[name].at(-1)?.[1] >= a - 1) {
-      runs[name].at(-1)[1] = b;
-    } else if (isPresent) {
-      runs[name].push([Math.max(0, a), b]);
-    }
-  };
-  samples.forEach((sample, i) => {
-    const before = samples[i - 1]?.t ?? sample.t - SAMPLE_INTERVAL_MS;
-    const isKnown = sample.t - before < SAMPLE_GAP_MAX_MS;
-    const since = isKnown ? before : sample.t - SAMPLE_INTERVAL_MS;
-    if (!isKnown) add('unknown', x(before), x(since), baseline, MARGIN_TOP);
-    const successRate = sample.ok / (sample.ok + sample.refused);
+  const columns = sampleColumns(events, samples, x);
+  let unknown = '';
+  let answered = '';
+  let failed = '';
+  for (const { gapLeft, left, failuresLeft, right, successRate } of columns) {
     const y = baseline - (baseline - MARGIN_TOP) * successRate;
-    // If a sample spans a fault, attribute its failures to the time after the fault.
-    const a = x(since);
-    const fault = x(faults.find(t => t > since && t < sample.t) ?? since);
-    const b = x(sample.t);
-    if (fault > a) add('answered', a, fault, baseline, MARGIN_TOP);
-    if (successRate > 0) add('answered', fault, b, baseline, y);
-    if (successRate < 1) add('failed', fault, b, y, MARGIN_TOP);
-    extendRun('answered', successRate > 0.3, a, b);
-    extendRun('failed', successRate < 0.9, fault, b);
-  });
-  const label = (name, y, className) => {
-    const run = runs[name].find(([a, b]) => b - a > 70);
-    return run ? text({ x: run[0] + 8, y }, name, className) : '';
-  };
+    if (gapLeft !== null) unknown += rectanglePath(gapLeft, left, baseline, MARGIN_TOP);
+    if (failuresLeft > left) answered += rectanglePath(left, failuresLeft, baseline, MARGIN_TOP);
+    if (successRate > 0) answered += rectanglePath(failuresLeft, right, baseline, y);
+    if (successRate < 1) failed += rectanglePath(failuresLeft, right, y, MARGIN_TOP);
+  }
+  // A label needs an area that is tall enough.
+  const answeredSpans = columns.filter(column => column.successRate > 0.3);
+  const failedSpans = columns
+    .filter(column => column.successRate < 0.9)
+    .map(column => ({ left: column.failuresLeft, right: column.right }));
   return (
-    `<path d="${areas.unknown}" class="unknown"/>` +
-    `<path d="${areas.answered}" class="answered"/>` +
-    `<path d="${areas.failed}" fill="url(#gone)"/>` +
+    `<path d="${unknown}" class="unknown"/>` +
+    `<path d="${answered}" class="answered"/>` +
+    `<path d="${failed}" fill="url(#gone)"/>` +
     `<path d="M-9999 ${baseline}H9999" stroke="var(--soft)"/>` +
-    label('answered', baseline - 8, 'bold') +
-    label('failed', MARGIN_TOP + 18, 'bold signal halo')
+    drawSpanLabel(answeredSpans, baseline - 8, 'answered', 'bold') +
+    drawSpanLabel(failedSpans, MARGIN_TOP + 18, 'failed', 'bold signal halo')
   );
 }
 
 // Draw event markers, labeled if there is room. Decisions also show the time since the fault.
 function drawMarkers(events, x, baseline, hasSlowMotion) {
   let html = '';
-  let line = -99;
-  let edge = -99;
-  let timeEdge = -99;
+  // Where the previous marker is, and where its labels above and below the chart end.
+  let previousMarkerX = LEFT_LIMIT;
+  let nameLabelEnd = LEFT_LIMIT;
+  let timeLabelEnd = LEFT_LIMIT;
   let faultTime;
   for (const event of events.filter(hasMarker)) {
-    const p = x(event.t);
+    const markerX = x(event.t);
+    const isFault = event.what === 'fault';
     // In real time, the steps of an election are too close together to be marked.
-    if (!hasSlowMotion && isDecision(event) && event.what !== 'fault') continue;
-    if (hasSlowMotion && event.what === 'fault') faultTime = event.t;
-    if (p < line + 3) continue;
-    line = p;
-    const name = MARKER_LABELS[event.what](event);
-    html += `<path d="M${coord(p)} ${MARGIN_TOP - 16}V${baseline + 4}" class="mark"/>`;
-    if (p > edge) {
-      html += text(
-        { x: p + 5, y: MARGIN_TOP - 6 },
-        name,
-        `bold ${event.what === 'fault' ? 'signal' : ''}`,
-      );
-      edge = p + name.length * 7 + 8;
+    if (!hasSlowMotion && isDecision(event) && !isFault) continue;
+    if (hasSlowMotion && isFault) faultTime = event.t;
+    if (markerX < previousMarkerX + MARKER_DISTANCE_MIN) continue;
+    previousMarkerX = markerX;
+    html += `<path d="M${coord(markerX)} ${MARGIN_TOP - 16}V${baseline + 4}" class="mark"/>`;
+    if (markerX > nameLabelEnd) {
+      const name = MARKER_LABELS[event.what](event);
+      html += text({ x: markerX + 5, y: MARGIN_TOP - 6 }, name, `bold ${isFault ? 'signal' : ''}`);
+      nameLabelEnd = markerX + name.length * CHARACTER_WIDTH + 8;
     }
-    if (isDecision(event) && faultTime !== undefined && p > timeEdge) {
-      html += text(
-        { x: p, y: baseline + 18 },
-        `+${((event.t - faultTime) / 1000).toFixed(3)}`,
-        'mid',
-      );
-      timeEdge = p + 52;
+    if (isDecision(event) && faultTime !== undefined && markerX > timeLabelEnd) {
+      const seconds = (event.t - faultTime) / 1000;
+      html += text({ x: markerX, y: baseline + 18 }, `+${seconds.toFixed(3)}`, 'mid');
+      timeLabelEnd = markerX + TIME_LABEL_WIDTH;
     }
   }
   return html;
