@@ -217,6 +217,9 @@ class Key[V: Value]:
         """
         database = self._database
         name = self.name
+        if not self._is_value_fetched and database.get_even_if_expired(name) is not self._value:
+            # Another client has deleted or replaced the value while the function was suspended.
+            self._value = None
         dirty = database.effects.dirty
         self._commit(event, is_unchanged=is_unchanged)
         if database.effects.dirty != dirty:

@@ -49,6 +49,12 @@ def _declare_test_commands() -> None:
         key.value.text = result
         return len(result)
 
+    @command("WAIT.BEFORE key text", "write")
+    def write_before(key: Key[TextValue], text: bytes):  # type: ignore[no-untyped-def]
+        """Write a text, and ignore the key after waiting."""
+        key.value = TextValue(text)
+        return (yield run_in_thread(len, text))
+
     @command("WAIT.REFUSE key", "write")
     def refuse(key: Key[TextValue]):  # type: ignore[no-untyped-def]
         """Refuse to change a text."""
@@ -118,6 +124,21 @@ def test_key_deleted_while_command_yields_is_not_recreated(node: MemoryNode) -> 
     runner.jobs.pop()()
     assert node.take_pushed() == [Failure("ERR somebody has deleted it")]
     assert node.call("EXISTS", "a") == 0
+
+
+@pytest.mark.parametrize("change", [("DEL", "a"), ("SET", "a", "new")])
+def test_key_changed_while_command_yields_is_not_restored_on_replica(
+    node: MemoryNode, change: tuple[str, ...]
+) -> None:
+    runner = install_manual_job_runner(node)
+    node.send_undecoded(["WAIT.BEFORE", "a", "text"])
+    node.connect().call(*change)
+    runner.jobs.pop()()
+    assert node.take_pushed() == [4]
+    replica = MemoryNode()
+    for args in node.take_propagated():
+        replica.call(*args)
+    assert replica.call("DUMP", "a") == node.call("DUMP", "a")
 
 
 def test_yielding_command_is_not_resumed_after_client_disconnects(node: MemoryNode) -> None:
