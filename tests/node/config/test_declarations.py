@@ -87,8 +87,9 @@ def config_attributes_read_by_server() -> set[str]:
     found = set[str]()
     for path in Path(node.__path__[0]).rglob("*.py"):
         code = without_comments(path.read_text("utf-8"))
+        is_config_class = path.match("config/store.py") or path.match("config/state.py")
         # `settings.py` copies some directives to `limits`, under the same names.
-        owners = "self" if path.match("config/store.py") else "config|limits"
+        owners = "self" if is_config_class else "config|limits"
         found |= set(re.findall(rf"(?:{owners})\.(\w+)", code))
         found |= {name.replace("-", "_") for name in re.findall(r'config_get\("(.+?)"', code)}
     return found
