@@ -96,9 +96,10 @@ class IndexingFailures:
         now_ns = limits.timer()
         if now_ns >= self._next_warning_ns:
             self._next_warning_ns = now_ns + _WARNING_INTERVAL_NS
-            limits.warn(
+            log_warning(
+                limits,
                 f"The key {key[:_FAILURE_TEXT_BYTES_MAX]!r} was left out of the index "
-                f"{self._index_name!r}: {reason!r}. FT.INFO counts all such failures."
+                f"{self._index_name!r}: {reason!r}. FT.INFO counts all such failures.",
             )
 
 
