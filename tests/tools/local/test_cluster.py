@@ -77,10 +77,14 @@ def test_local_cluster_reset_flushes_data_without_restarting_nodes(
     cluster: LocalCluster, client: RedisCluster
 ) -> None:
     client.set("key", "value")
+    # SCRIPT FLUSH isn't replicated, so the reset must also send it to the replicas.
+    (sha,) = {node.call("SCRIPT", "LOAD", "return 1") for node in cluster}
+    assert isinstance(sha, bytes)
     run_ids = [node.info("server")["run_id"] for node in cluster]
     is_undisturbed = cluster.node(4).cluster_info()["cluster_current_epoch"] == "3"
     cluster.reset()
     assert client.get("key") is None
+    assert [node for node in cluster if node.call("SCRIPT", "EXISTS", sha) != [0]] == []
     # On a busy machine, a failover may require a restart.
     assert [node.info("server")["run_id"] for node in cluster] == run_ids or not is_undisturbed
 

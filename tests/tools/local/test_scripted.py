@@ -83,6 +83,7 @@ def test_requests_use_fast_path_unless_scripted_replies_are_configured(tmp_path:
         ("INCR", ["SET a 1", "INCR a", "SET a 9"]),
         ("EXEC", ["WATCH a", "MULTI", "INCR a", "INCR a", "EXEC"]),
         ("INCR", ["MULTI", "INCR a", "INCR a", "EXEC"]),
+        ("INCRBY", ["MULTI", "DISCARD", "INCRBY a 2"]),
         ("EVAL", ["EVAL redis.call('INCRBY',KEYS[1],2) 1 a"]),
     ],
 )
