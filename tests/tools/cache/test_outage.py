@@ -18,6 +18,7 @@ from clustrio.tools.cache.connections.links import LinkLostError, ServerLink
 from clustrio.tools.cache.connections.servers import ServerConnections
 from clustrio.tools.cache.connections.tracking import KeyWatches
 from clustrio.tools.cache.errors import ServerError, UnavailableError
+from clustrio.tools.cache.storage import single_flight
 from clustrio.tools.local.cluster import LocalCluster
 
 from ...support.servers import client_of, start_clustrio
@@ -242,6 +243,22 @@ async def test_callers_only_wait_until_outage_is_detected(
         await trio.sleep_until(10.5)
         assert not cache._cache_state.store._pending_invalidations.commands
         await cache.invalidate("k")
+
+
+async def test_outage_only_remembers_a_limited_number_of_failed_loads(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(single_flight, "_FAILING_KEYS_MAX", 5)
+    async with Cache("redis://127.0.0.1:1", timeout="10ms") as cache:
+
+        @cache.of("k:{id}")
+        async def value(id: int) -> int:
+            raise LookupError(id)
+
+        for id in range(20):
+            with pytest.raises(LookupError):
+                await value(id)
+        assert 0 < len(value._outage_failures._by_key) <= 5
 
 
 async def test_outage_keeps_load_limit_and_leaves_no_task_per_failed_lock() -> None:
