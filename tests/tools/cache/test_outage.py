@@ -18,6 +18,7 @@ from clustrio.tools.cache.connections.links import LinkLostError, ServerLink
 from clustrio.tools.cache.connections.servers import ServerConnections
 from clustrio.tools.cache.connections.tracking import KeyWatches
 from clustrio.tools.cache.errors import ServerError, UnavailableError
+from clustrio.tools.cache.functions.function import calls_of
 from clustrio.tools.cache.storage import single_flight
 from clustrio.tools.local.cluster import LocalCluster
 
@@ -258,7 +259,7 @@ async def test_outage_only_remembers_a_limited_number_of_failed_loads(
         for id in range(20):
             with pytest.raises(LookupError):
                 await value(id)
-        assert 0 < len(value._outage_failures._by_key) <= 5
+        assert 0 < len(calls_of(value).fills.outage_failures._by_key) <= 5
 
 
 async def test_outage_keeps_load_limit_and_leaves_no_task_per_failed_lock() -> None:
