@@ -184,6 +184,8 @@ def _include(config: ConfigState, path: str, depth: int) -> None:
         paths = config.file_system.glob(path)
     text = ""
     for each in paths:
+        if text and not text.endswith("\n"):
+            text += "\n"  # Otherwise, the previous file's last line would continue in this file.
         try:
             text += config.file_system.read(each)
         except OSError as failure:

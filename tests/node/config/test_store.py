@@ -230,6 +230,10 @@ def test_config_include_loads_nested_files_and_globs() -> None:
     files = MemoryFiles(a="hz 20\ninclude b*", b1="timeout 7", b2="\ntimeout 8\n")
     config = load_config("include a\ninclude nothing*\nport 1", files)
     assert (config.hz, config.timeout, config.port) == (20, 8, 1)
+    # A file without a final newline must not continue in the next file.
+    files = MemoryFiles(a1="hz 20", a2="port 1\n# A comment.", a3="timeout 7")
+    config = load_config("include a*", files)
+    assert (config.hz, config.timeout, config.port) == (20, 7, 1)
 
 
 def test_error_in_included_config_file_reports_line_in_that_file() -> None:
