@@ -98,9 +98,10 @@ function drawSlowMotionShade(left, right, height) {
 function drawChart(events, timeScale, x, w, h) {
   const baseline = h - MARGIN_BOTTOM;
   const samples = events.filter(event => event.what === 'load' && event.ok + event.refused);
+  const lastEventTime = events.at(-1)?.t ?? -Infinity;
   const slowIntervals = timeScale
     .slowIntervals()
-    .filter(([from, to]) => x(to) > 0 && from <= events.at(-1).t);
+    .filter(([from, to]) => x(to) > 0 && from <= lastEventTime);
   const shades = slowIntervals.map(([from, to]) => drawSlowMotionShade(x(from), x(to), h));
   return (
     shades.join('') +
