@@ -121,6 +121,13 @@ async function sampleMemory(options) {
   isSampling = false;
 }
 
+// Discard the sample, and ignore the response to any sampling request that is still in flight.
+function discardSample() {
+  latestSamplingId++;
+  isSampling = false;
+  latest.memory = null;
+}
+
 function hasKeyCountChanged(memory, activity) {
   const difference = Math.abs((activity.keys ?? 0) - (memory.keysAtStart ?? 0));
   if (memory.keys <= FEW_KEYS_MAX) return difference > 0;
@@ -231,7 +238,7 @@ $('search').onsubmit = event => {
 $('database').onchange = async () => {
   const response = await callApi('database', { number: Number($('database').value) });
   if (response.error) return showToast(formatError(response));
-  latest.memory = null;
+  discardSample();
   location.hash = '';
   pollActivity();
 };
