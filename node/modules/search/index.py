@@ -277,6 +277,8 @@ class Index:
         self.total_word_count += sum(lengths)
 
     def _record_indexing_failure(self, key: bytes, failure: Exception) -> None:
+        # The key may enter or leave the over-budget keys, which count toward `used_bytes`.
+        self.change_count += 1
         if isinstance(failure, OverBudgetError):
             self._over_budget.add(key, self._budget)
         self.failures.record(key, failure, self._budget)

@@ -38,6 +38,10 @@ def _indexing_failure_count(node: MemoryNode) -> int:
     return int(node.call("INFO", "search").partition(b"failures=")[2].partition(b",")[0])
 
 
+def _index_memory_mb(node: MemoryNode) -> float:
+    return float(node.connect_resp3().call("FT.INFO", "i")["total_index_memory_sz_mb"])
+
+
 @pytest.mark.parametrize("failing_call", [1, 3])
 @pytest.mark.parametrize(
     ("column", "method"),
@@ -142,9 +146,11 @@ def test_large_field_indexed_under_many_aliases_exceeds_budget() -> None:
 def test_document_over_budget_is_reported_then_indexed_once_limit_is_raised() -> None:
     node = MemoryNode(extension_time_limit=1)
     _create_index(node)
+    empty_index_mb = _index_memory_mb(node)
     for key in ("deleted", "long"):
         node.call("HSET", key, "t", "word " * 10_000)
     assert _match_count(node, "word") == 0
+    assert _index_memory_mb(node) > empty_index_mb
     errors = node.connect_resp3().call("FT.INFO", "i")["Index Errors"]
     assert "extension-time-limit" in errors["last indexing error"]
     assert (errors["last indexing error key"], errors["indexing failures"]) == (b"long", 2)
