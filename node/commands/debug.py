@@ -403,8 +403,15 @@ def _debug_reload(session: Session, args: list[bytes], persistence: Persistence)
 
 
 @_register_subcommand("LOADAOF", 2, 2)
-def _debug_load_aof(session: Session, args: list[bytes], persistence: Persistence) -> bytes:
+def _debug_load_aof(
+    session: Session, args: list[bytes], persistence: Persistence, replication: Replication
+) -> bytes:
     """Loads the append-only file again."""
+    if replication.is_durable_member:
+        # Loading may truncate the log, which `ShardRecovery` can only handle at startup.
+        raise CommandError(
+            b"ERR DEBUG LOADAOF is not allowed in a durable shard. Restart the node instead."
+        )
     session.db.effects.propagate_instead(session.db.index)
     if not persistence.files.reload_aof():
         raise CommandError(b"ERR Error trying to load the AOF files, check server logs.")

@@ -90,6 +90,9 @@ class ShardRecovery:
         """Record that the AOF is missing a write that this member may have acknowledged.
 
         Return an error message if that can't be saved, and otherwise an empty string.
+
+        Only call this during startup. It saves the hard state that was read from nodes.conf, so a
+        running member would forget the terms that it has promised since then.
         """
         if self._storage.hard_state is None:
             return ""

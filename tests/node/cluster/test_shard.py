@@ -210,6 +210,16 @@ def test_durable_node_saves_boot_id_once_appendfsync_is_not_always(
     assert dict(cluster.core.to_stored_cluster().extra_vars)["durable-boot"] == "this-boot"
 
 
+def test_durable_node_rejects_debug_loadaof() -> None:
+    """Otherwise, a hole in the AOF would make it save the term that it had at startup."""
+    node = MemoryNode(
+        cluster_enabled="yes", cluster_durable="yes", appendonly="yes", enable_debug_command="yes"
+    )
+    node.machine.enable_cluster_mode(SilentBus(), None).durable_shard.start()
+    node.files.reload_aof = lambda: True
+    assert node.call("DEBUG", "LOADAOF").startswith("ERR DEBUG LOADAOF is not allowed")
+
+
 def test_durable_member_ignores_out_of_range_values_in_bus_messages(node: MemoryNode) -> None:
     shard = shard_of(node)
     other = "b" * 40
