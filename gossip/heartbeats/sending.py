@@ -70,25 +70,45 @@ def on_tick(turn: GossipTurn) -> None:
 
 
 def _schedule_pings(turn: GossipTurn) -> None:
-    """Give each linked member its ping interval (step 2)."""
+    """Give each linked member its ping interval (step 2).
+
+    A member can match several rows. The first one applies, so keep the branches in this order.
+
+    | Member                                        | Interval             | Gossiped replies |
+    |-----------------------------------------------|----------------------|------------------|
+    | Our replica, if it allows fast failover       | `replica_ms`         | Don't count      |
+    | An endorser of our `lease`                    | `endorser_ms`        | Don't count      |
+    | Our primary, if it reports the cluster down   | `down_primary_ms`    | Don't count      |
+    | Any other member of our shard                 | `shard_ms`           | Don't count      |
+    | Any other member of a large cluster           | None (not scheduled) | Count            |
+    | A watched voter, or a node with unusual flags | `frequent_ms`        | Usually count    |
+    | Any other member                              | `rare_ms`            | Usually count    |
+
+    `_ping_overdue_nodes` checks the members of a large cluster instead.
+    """
     state = turn.state
     config = turn.config
     myself = state.myself
     voters = state.voters
     frequent_ms = max(TICK_MS, ping_interval_ms(turn))
-    rare_ms = max(TICK_MS, config.ping_interval_ms or config.node_timeout_ms // 2)
     if turn.is_unsettled or not turn.is_due(state.last_event_at + _SPREAD_CHANGE_MS):
-        rare_ms = frequent_ms
+        rare_ms = frequent_ms  # Spread the change quickly.
+    else:
+        rare_ms = max(TICK_MS, config.ping_interval_ms or config.node_timeout_ms // 2)
+    # Each of these intervals is an earlier one, shortened to meet one more deadline.
     shard_ms = min(frequent_ms, SHARD_PING_INTERVAL_MS)
+    down_primary_ms = min(shard_ms, replica_lag.ANNOUNCE_INTERVAL_MS)
     endorser_ms = min(shard_ms, lease.renewal_interval_ms(state.lease))
-    replica_ms = endorser_ms
     if replica_lag.announces_offset(turn):
-        replica_ms = min(replica_ms, replica_lag.ANNOUNCE_INTERVAL_MS)
+        replica_ms = min(endorser_ms, replica_lag.ANNOUNCE_INTERVAL_MS)
+    else:
+        replica_ms = endorser_ms
     endorsers = set(lease.endorsers(turn))
     is_large = state.is_large_cluster
     primary_id = myself.replica_of or myself.node_id
-    # A replica whose primary is silent may itself be cut off from the voters.
     primary = state.nodes.get(primary_id, myself)
+    # A voter watches the other voters. So does a replica whose primary is silent, because that
+    # replica may itself be cut off from the voters.
     watches_voters = myself.node_id in voters or (primary.ping_sent_at and not primary.is_failing)
     # Each entry has the node, its interval, and whether only a reply to this node counts.
     schedule: list[tuple[Node, int, bool]] = []
@@ -102,7 +122,7 @@ def _schedule_pings(turn: GossipTurn) -> None:
             schedule.append((node, endorser_ms, True))  # Its replies renew our `lease`.
         elif node.node_id == primary_id and not node.reports_cluster_ok:
             # Its own pings no longer count as signs of life, which would cause host checks.
-            schedule.append((node, min(shard_ms, replica_lag.ANNOUNCE_INTERVAL_MS), True))
+            schedule.append((node, down_primary_ms, True))
         elif primary_id in (node.node_id, node.replica_of):
             schedule.append((node, shard_ms, True))
         elif not is_large:
@@ -121,16 +141,22 @@ def select_pings(turn: GossipTurn) -> list[Node]:
     heartbeats = turn.state.heartbeats
     now = turn.now
     selected = []
-    is_waking_up = now + TICK_MS // 2 >= heartbeats.next_ping_at
+    may_ping_early = now + TICK_MS // 2 >= heartbeats.next_ping_at
     heartbeats.next_ping_at = NEVER
     for node, interval_ms, needs_own_reply in heartbeats.schedule:
-        last_at = node.replied_to_us_at if needs_own_reply else node.pong_received_at or 0
-        if node.ping_sent_at is not None:
-            last_at = node.ping_sent_at if now < node.ping_sent_at + interval_ms else now
-        elif now >= last_at + interval_ms - (interval_ms // 3 if is_waking_up else 0):
-            last_at = now
-            selected.append(node)
-        heartbeats.next_ping_at = min(heartbeats.next_ping_at, last_at + interval_ms)
+        if node.ping_sent_at is None:
+            replied_at = node.replied_to_us_at if needs_own_reply else node.pong_received_at or 0
+            due_at = replied_at + interval_ms
+            early_ms = interval_ms // 3 if may_ping_early else 0
+            if now >= due_at - early_ms:
+                selected.append(node)
+                due_at = now + interval_ms
+        else:
+            # Don't repeat an unanswered ping, but plan the next one in case the reply arrives.
+            due_at = node.ping_sent_at + interval_ms
+            if now >= due_at:
+                due_at = now + interval_ms  # A deadline in the past would cause constant wakeups.
+        heartbeats.next_ping_at = min(heartbeats.next_ping_at, due_at)
     return selected
 
 
@@ -244,22 +270,37 @@ def _ping_a_random_node(turn: GossipTurn) -> None:
 def _ping_overdue_nodes(turn: GossipTurn) -> None:
     """Ping the members of the next batch that would exceed the interval before their next check.
 
-    If all nodes checked all members at once, gossip couldn't save any pings (see `liveness`).
+    Each member is checked once per *period*, which is a fraction of the ping interval. A period
+    consists of *rounds*, and each round checks one *batch*: a range of the bits in `liveness`. If
+    all nodes checked all members at once, gossip couldn't save any pings.
+
+    For example, with 300 nodes and an interval of 7.5 s, a period takes 1.5 s. It has three rounds
+    of 500 ms, each of which checks 100 nodes.
     """
     state = turn.state
     heartbeats = state.heartbeats
     interval_ms = ping_interval_ms(turn)
     period_ms = max(TICK_MS, interval_ms // MEMBER_CHECKS_PER_PING_INTERVAL)
-    round_count = -(-period_ms // _ROUND_MAX_MS)
-    node_count = _assign_liveness_bits(state)
-    started_at = max(heartbeats.next_round_at, turn.now - TICK_MS)
-    heartbeats.next_round_at = started_at + period_ms // round_count
+    bit_count = _assign_liveness_bits(state)
+    # Both divisions round up, so that no round is too long, and the rounds cover all bits.
+    rounds_per_period = (period_ms + _ROUND_MAX_MS - 1) // _ROUND_MAX_MS
+    batch_size = (bit_count + rounds_per_period - 1) // rounds_per_period
+
+    # Count from the planned start to avoid drift, but don't make up for more than a tick of delay.
+    round_started_at = max(heartbeats.next_round_at, turn.now - TICK_MS)
+    heartbeats.next_round_at = round_started_at + period_ms // rounds_per_period
     turn.wake_at(heartbeats.next_round_at)
-    first = heartbeats.ping_check_cursor if heartbeats.ping_check_cursor < node_count else 0
-    heartbeats.ping_check_cursor = first + -(-node_count // round_count)
-    latest = turn.now - interval_ms + period_ms - TICK_MS
-    checked = _silent_members(state, latest, first)
-    for node in [node for node in checked if (node.pong_received_at or 0) <= latest]:
+
+    first_bit = heartbeats.ping_check_cursor if heartbeats.ping_check_cursor < bit_count else 0
+    end_bit = first_bit + batch_size
+    heartbeats.ping_check_cursor = end_bit
+
+    # Without a reply after the cutoff, a member's ping would be at least a tick late by the time
+    # of its next check.
+    next_check_at = turn.now + period_ms
+    cutoff_at = next_check_at - interval_ms - TICK_MS
+    silent = _silent_members(state, cutoff_at, first_bit, end_bit)
+    for node in [node for node in silent if (node.pong_received_at or 0) <= cutoff_at]:
         if node.ping_sent_at is None and not node.in_handshake:
             send_ping(turn, node)
 
@@ -272,12 +313,13 @@ def _assign_liveness_bits(state: ClusterState) -> int:
     return len(state.heartbeats.liveness.bit_index.ids_by_bit)
 
 
-def _silent_members(state: ClusterState, latest: int, first: int) -> list[Node]:
-    """Return the members in this batch that haven't replied to any node since `latest`."""
-    since_s = state.to_unix_ms(latest) // 1000 + 1
-    found = state.heartbeats.liveness.silent_node_ids(
-        first, state.heartbeats.ping_check_cursor, since_s
-    )
+def _silent_members(
+    state: ClusterState, cutoff_at: int, first_bit: int, end_bit: int
+) -> list[Node]:
+    """Return the members of a batch, except the healthy ones that replied after `cutoff_at`."""
+    # Gossip only has whole seconds, so a reply in the cutoff's own second may have preceded it.
+    since_s = state.to_unix_ms(cutoff_at) // 1000 + 1
+    found = state.heartbeats.liveness.silent_node_ids(first_bit, end_bit, since_s)
     return [state.nodes[node_id] for node_id in found if node_id in state.nodes]
 
 
