@@ -1,4 +1,16 @@
-"""Vector storage and nearest-neighbor search. See `vectors.py` for the documentation."""
+"""Vector storage and nearest-neighbor search. See `vectors.py` for the documentation.
+
+`nearest` releases the GIL and takes no lock, so the event loop may add and remove rows during a
+search. These rules make that safe:
+
+* A block is never moved or freed while the table exists, and a search ignores the rows that were
+  appended after it started. It therefore only reads rows that exist.
+* `remove` only sets the row's document number to 0, and a search skips such rows.
+* `add` may reuse that row, but document numbers only increase. The new number exceeds the search's
+  `last_doc_id`, so the search still skips the row.
+* If the search has already read the old number, it may return the removed document, with a distance
+  computed from a partly overwritten vector. The caller must discard documents that no longer exist.
+"""
 
 from libc.float cimport DBL_MIN, FLT_MIN
 from libc.math cimport INFINITY, NAN, ldexp, sqrt
@@ -28,19 +40,33 @@ ctypedef fused Lanes:
 
 cdef enum:
     # A row holds a document number, followed by a vector zero-padded to a multiple of VECTOR_STEP.
+    # VECTOR_START must be less than VECTOR_STEP: `_compare` counts the steps by dividing the size
+    # of the whole row, and would otherwise read past the end of the vector.
     VECTOR_START = 16
+    # The bytes that `distance_between` reads from each vector per iteration: four `Lanes`.
     VECTOR_STEP = 64
     VECTOR_BLOCK_BYTES = 262144
+    # How far ahead of the current row a search prefetches.
     VECTOR_AHEAD_BYTES = 2048
+
+cdef enum:
+    # The component types of `parse_vector`. Any other code is read as UINT8, whose code is "B".
+    # Cython crashes on a character literal in an enum unless it is cast.
+    VECTOR_FLOAT64 = <char>c"d"
+    VECTOR_FLOAT32 = <char>c"f"
+    VECTOR_FLOAT16 = <char>c"e"
+    VECTOR_BFLOAT16 = <char>c"E"
+    VECTOR_INT8 = <char>c"b"
 
 cdef struct Neighbor:
     double distance
-    int64_t number
+    int64_t doc_id
 
 cdef struct Neighbors:
     # Whenever the array fills up, only the nearest `count` are kept.
     Neighbor *found
     size_t size, capacity, count
+    # A candidate is only added if it sorts before this bound.
     Neighbor farthest
 
 
@@ -49,7 +75,7 @@ cdef int compare_neighbors(const void *one, const void *other) noexcept nogil:
     cdef const Neighbor *second = <const Neighbor *>other
     if first.distance != second.distance:
         return -1 if first.distance < second.distance else 1
-    return (first.number > second.number) - (first.number < second.number)
+    return (first.doc_id > second.doc_id) - (first.doc_id < second.doc_id)
 
 
 cdef void keep_nearest(Neighbors *near) noexcept nogil:
@@ -101,7 +127,16 @@ cdef inline double distance_between(
         return doubles[0] + doubles[1] if is_l2 else 1 - (doubles[0] + doubles[1])
 
 
+cdef inline size_t component_bytes(char kind) noexcept:
+    if kind == VECTOR_FLOAT64:
+        return 8
+    if kind == VECTOR_FLOAT32:
+        return 4
+    return 2 if kind == VECTOR_FLOAT16 or kind == VECTOR_BFLOAT16 else 1
+
+
 cdef float float_of_half(uint32_t bits) noexcept:
+    """Decode an IEEE 754 half-precision float: 1 sign bit, 5 exponent bits and 10 mantissa bits."""
     cdef int exponent = bits >> 10 & 31
     cdef int mantissa = bits & 1023
     cdef double size
@@ -112,46 +147,51 @@ cdef float float_of_half(uint32_t bits) noexcept:
     return -size if bits >> 15 else size
 
 
-cdef void widen(float *numbers, const uint8_t *at, size_t count, char kind) noexcept:
+cdef void widen(float *components, const uint8_t *at, size_t count, char kind) noexcept:
+    """Convert little-endian components of 1 or 2 bytes to 32-bit floats."""
     cdef uint32_t bits
     cdef size_t index
     for index in range(count):
-        if kind == c"e":
-            numbers[index] = float_of_half(at[2 * index] | at[2 * index + 1] << 8)
-        elif kind == c"E":
+        if kind == VECTOR_FLOAT16:
+            components[index] = float_of_half(at[2 * index] | at[2 * index + 1] << 8)
+        elif kind == VECTOR_BFLOAT16:  # These are the upper 16 bits of a 32-bit float.
             bits = <uint32_t>(at[2 * index] | at[2 * index + 1] << 8) << 16
-            memcpy(numbers + index, &bits, 4)
+            memcpy(components + index, &bits, 4)
         else:
-            numbers[index] = at[index] - (256 if kind == c"b" and at[index] > 127 else 0)
+            components[index] = at[index] - (256 if kind == VECTOR_INT8 and at[index] > 127 else 0)
 
 
-cdef void normalize(cython.floating *numbers, size_t count, double least) noexcept:
+cdef void normalize(cython.floating *components, size_t count, double norm_min) noexcept:
+    """Scale a vector to length 1, unless it is zero. `norm_min` is FLT_MIN or DBL_MIN."""
     cdef double length = 0
     cdef cython.floating rounded
     cdef size_t index
     for index in range(count):
-        length += <double>numbers[index] * numbers[index]
+        length += <double>components[index] * components[index]
     length = sqrt(length)
+    # RediSearch rounds the norm first. Do the same unless that overflows or underflows.
     rounded = length
-    length = rounded if least <= rounded < INFINITY else length or 1
+    length = rounded if norm_min <= rounded < INFINITY else length or 1
     for index in range(count):
-        numbers[index] = numbers[index] / length
+        components[index] = components[index] / length
 
 
 @cython.final
 cdef class Vectors:
     cdef readonly size_t row_bytes
-    cdef size_t dimensions, block_rows, used
+    cdef size_t dimensions, block_rows
+    # The number of rows that have ever been used, including those that are free again.
+    cdef size_t row_count
     cdef bint is_wide, is_l2, is_cosine
     # The addresses of the blocks, which never move.
     cdef Buffer blocks
-    cdef list unused
+    cdef list free_row_indexes
 
     def __cinit__(self, uint16_t dimensions, bytes metric not None, *, bint is_wide):
         cdef size_t size = dimensions * (8 if is_wide else 4)
         self.dimensions = dimensions
         self.is_wide = is_wide
-        self.unused = []
+        self.free_row_indexes = []
         self.is_l2 = metric == b"L2"
         self.is_cosine = metric == b"COSINE"
         self.row_bytes = VECTOR_START + (size + VECTOR_STEP - 1) // VECTOR_STEP * VECTOR_STEP
@@ -169,7 +209,7 @@ cdef class Vectors:
 
     def parse_vector(self, bytes data not None, bytes kind not None):
         cdef char code = PyBytes_AS_STRING(kind)[0]
-        cdef size_t size = 8 if code == c"d" else 4 if code == c"f" else 2 if code in b"eE" else 1
+        cdef size_t size = component_bytes(code)
         if <size_t>len(data) != size * self.dimensions or self.is_wide != (size == 8):
             raise ValueError("the vector's length or element type does not match the index")
         cdef bytes vector = PyBytes_FromStringAndSize(NULL, self.row_bytes - VECTOR_START)
@@ -185,7 +225,7 @@ cdef class Vectors:
             normalize(<float *>at, self.dimensions, FLT_MIN)
         return vector
 
-    cdef const char *_numbers_in(self, bytes vector) except NULL:
+    cdef const char *_components_of(self, bytes vector) except NULL:
         if <size_t>len(vector) != self.row_bytes - VECTOR_START:
             raise ValueError("the vector's length or element type does not match the index")
         return PyBytes_AS_STRING(vector)
@@ -194,9 +234,10 @@ cdef class Vectors:
         cdef uint32_t rows = self.block_rows
         return blocks[row_index // rows] + row_index % rows * self.row_bytes
 
-    def add(self, int64_t number, bytes vector not None):
-        cdef const char *numbers = self._numbers_in(vector)
-        cdef size_t row_index = self.unused.pop() if self.unused else self.used
+    def add(self, int64_t doc_id, bytes vector not None):
+        cdef const char *components = self._components_of(vector)
+        cdef size_t row_index = (
+            self.free_row_indexes.pop() if self.free_row_indexes else self.row_count)
         cdef char *row
         if row_index == self.blocks.size // sizeof(char *) * self.block_rows:
             reserve(&self.blocks, sizeof(char *))
@@ -205,23 +246,24 @@ cdef class Vectors:
                 raise MemoryError
             add(&self.blocks, <const char *>&row, sizeof(char *))
         row = self._row(<char **>self.blocks.at, row_index)
-        (<int64_t *>row)[0] = number
-        memcpy(row + VECTOR_START, numbers, self.row_bytes - VECTOR_START)
-        self.used = max(self.used, row_index + 1)
+        (<int64_t *>row)[0] = doc_id
+        memcpy(row + VECTOR_START, components, self.row_bytes - VECTOR_START)
+        self.row_count = max(self.row_count, row_index + 1)
         return row_index
 
     def remove(self, size_t row_index):
-        if row_index >= self.used:
+        if row_index >= self.row_count:
             raise IndexError("there is no such row")
         (<int64_t *>self._row(<char **>self.blocks.at, row_index))[0] = 0
-        self.unused.append(row_index)
+        self.free_row_indexes.append(row_index)
 
     def nearest(
-            self, bytes vector not None, bytes row_indexes, int64_t newest, count, double radius):
-        cdef const char *query = self._numbers_in(vector)
-        cdef size_t used = self.used
+            self, bytes vector not None, bytes row_indexes, int64_t last_doc_id, count,
+            double radius):
+        cdef const char *query = self._components_of(vector)
+        cdef size_t row_count = self.row_count
         cdef size_t index
-        cdef size_t size = used if row_indexes is None else len(row_indexes) // 4
+        cdef size_t size = row_count if row_indexes is None else len(row_indexes) // 4
         cdef const uint32_t *selected_rows = (
             NULL if row_indexes is None else <const uint32_t *>PyBytes_AS_STRING(row_indexes))
         # Copy the block addresses, because the event loop may add blocks during the search.
@@ -233,40 +275,43 @@ cdef class Vectors:
         if not near.count:
             return {}
         near.capacity = 2 * near.count
-        near.farthest = Neighbor(radius, newest + 1)
+        # Ties are sorted by document number, so this bound admits documents exactly at the radius.
+        near.farthest = Neighbor(radius, last_doc_id + 1)
         near.found = <Neighbor *>malloc(near.capacity * sizeof(Neighbor))
         if near.found == NULL:
             raise MemoryError
         try:
             with nogil:
-                self._compare(&near, query, addresses, used, selected_rows, size, newest)
+                self._compare(&near, query, addresses, row_count, selected_rows, size, last_doc_id)
                 keep_nearest(&near)
             return {
-                near.found[index].number: near.found[index].distance for index in range(near.size)}
+                near.found[index].doc_id: near.found[index].distance for index in range(near.size)}
         finally:
             free(near.found)
 
     cdef void _compare(
-            self, Neighbors *near, const char *query, char **blocks, size_t used,
-            const uint32_t *selected_rows, size_t size, int64_t newest) noexcept nogil:
-        cdef size_t steps = self.row_bytes // VECTOR_STEP
+            self, Neighbors *near, const char *query, char **blocks, size_t row_count,
+            const uint32_t *selected_rows, size_t size, int64_t last_doc_id) noexcept nogil:
+        """Add the nearest of the `size` selected rows to `near`. NULL selects all rows."""
+        cdef size_t steps = self.row_bytes // VECTOR_STEP  # The remainder is VECTOR_START.
         cdef size_t index
         cdef size_t row_index
-        cdef size_t lead = 1 + VECTOR_AHEAD_BYTES // self.row_bytes
+        cdef size_t rows_ahead = 1 + VECTOR_AHEAD_BYTES // self.row_bytes
         cdef const char *row
         cdef const char *ahead
         cdef Neighbor each
         for index in range(size):
             row_index = index if selected_rows == NULL else selected_rows[index]
-            if row_index >= used:
+            if row_index >= row_count:
                 continue
             row = self._row(blocks, row_index)
-            each.number = (<const int64_t *>row)[0]
-            if not 0 < each.number <= newest:
-                continue
-            row_index = min(index + lead, size - 1)
+            each.doc_id = (<const int64_t *>row)[0]
+            if not 0 < each.doc_id <= last_doc_id:
+                continue  # The row is free, or its document is newer than the search.
+            row_index = min(index + rows_ahead, size - 1)
             ahead = self._row(blocks,
-                min(row_index if selected_rows == NULL else selected_rows[row_index], used - 1))
+                min(row_index if selected_rows == NULL else selected_rows[row_index],
+                    row_count - 1))
             prefetch(ahead + self.row_bytes - 1)
             row += VECTOR_START
             if self.is_wide:
@@ -275,7 +320,7 @@ cdef class Vectors:
             else:
                 each.distance = distance_between(
                     <const Floats *>row, <const Floats *>query, steps, self.is_l2, ahead)
-            if each.distance != each.distance:
+            if each.distance != each.distance:  # NaN can't be sorted.
                 each.distance = INFINITY
             if compare_neighbors(&each, &near.farthest) < 0:
                 near.found[near.size] = each

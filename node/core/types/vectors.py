@@ -61,7 +61,7 @@ class Vectors:
                 )
             return bytes(numbers.astype(self._dtype).data)
 
-    def add(self, number: int, vector: bytes) -> int:
+    def add(self, doc_id: int, vector: bytes) -> int:
         """Store a vector returned by `parse_vector`, and return its row index."""
         numpy = self._numpy
         rows = self._rows_per_block
@@ -74,7 +74,7 @@ class Vectors:
                 (numpy.zeros(rows, "q"), numpy.zeros((rows, len(row)), self._dtype))
             )
         numbers, vectors = self._blocks[row_index // rows]
-        numbers[row_index % rows] = number
+        numbers[row_index % rows] = doc_id
         vectors[row_index % rows] = row
         self._allocated_row_count = max(self._allocated_row_count, row_index + 1)
         return row_index
@@ -90,11 +90,11 @@ class Vectors:
         self,
         vector: bytes,
         row_indexes: bytes | None,
-        newest: int,
+        last_doc_id: int,
         count: int | None,
         radius: float,
     ) -> dict[int, float]:
-        """Return the nearest documents numbered up to `newest`, mapped to their distances.
+        """Return the nearest documents numbered up to `last_doc_id`, mapped to their distances.
 
         The result is sorted by distance, with older documents first on ties. `row_indexes` holds a
         4-byte index for each row to search, or is None to search all rows.
@@ -115,7 +115,7 @@ class Vectors:
             found = [self._distances(block[1][some], query) for block, some in pairs]
         distances = numpy.concatenate(found, dtype="d")
         distances[numpy.isnan(distances)] = inf
-        is_match = (numbers > 0) & (numbers <= newest) & (distances <= radius)
+        is_match = (numbers > 0) & (numbers <= last_doc_id) & (distances <= radius)
         if count is not None and count < is_match.sum():
             is_match &= distances <= numpy.partition(distances[is_match], count)[count]
         numbers = numbers[is_match]
