@@ -68,6 +68,8 @@ def test_debug_pause_cron_still_times_out_blocked_clients() -> None:
     node.advance(5000)
     node.tick()
     assert waiting.session.current_wait is None
+    node.advance(5000)  # The client only became idle when its wait ended.
+    node.tick()
     assert (waiting.session.is_closing_now, node.session.is_closing_now) == (False, False)
     assert node.machine.keyspace.database(0).key_count() == 1
     node.call("DEBUG", "PAUSE-CRON", 0)
