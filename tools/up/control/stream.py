@@ -13,11 +13,20 @@ from typing import Final
 
 import trio
 
-from ...observe.event_log import Event
+from ...observe.event_log import Event, EventLog
 
 #: The number of events between snapshots: about an hour's worth while a page is open. At most twice
 #: this many events are retained.
 EVENTS_BETWEEN_SNAPSHOTS: Final = 40_000
+
+#: Calls a function with the event log and the time, adds the events that it returns to the stream,
+#: and returns the last sequence number.
+EventPublisher = Callable[[Callable[[EventLog, float], list[Event]]], int]
+
+
+def last_sequence_number(publish: EventPublisher) -> int:
+    """Return the sequence number of the newest event."""
+    return publish(lambda event_log, now: [])
 
 
 class EventStream:
