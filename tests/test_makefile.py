@@ -96,6 +96,8 @@ def test_build_replaces_incomplete_file_of_interrupted_build(
 
     assert make_core(tree).returncode == 0
     subprocess.run(IMPORT_CORE, cwd=tree, check=True)
+    # Every supported Python must find the core, whichever has built it.
+    assert [each.name for each in tree.glob("node/core/*.so")] == ["compiled.abi3.so"]
 
 
 def test_build_fails_with_reason_if_core_cannot_be_imported(tree: Path) -> None:
