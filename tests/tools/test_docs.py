@@ -1,5 +1,6 @@
 """The sources of the documentation site; `make docs` builds it."""
 
+import inspect
 import re
 import tomllib
 from collections import defaultdict
@@ -137,11 +138,16 @@ def test_error_reference_lists_only_errors_that_exist() -> None:
 
 
 @pytest.mark.slow
-def test_extension_api_reference_omits_internal_methods() -> None:
-    text = dict(classes.pages())["extensions"]
-    assert "::: clustrio.extension.command\n" in text
-    assert '"!^commit$"' in text
-    assert '"!^sibling$"' not in text
+def test_classes_in_api_reference_have_no_internal_methods() -> None:
+    names = re.findall(r"::: (\S+)", "\n".join(dict(classes.pages()).values()))
+    assert "clustrio.extension.Key" in names
+    internal = [
+        f"{name}.{attribute}"
+        for name in names
+        for attribute, member in inspect.getmembers_static(resolve_name(name))
+        if not attribute.startswith("_") and "Internal to" in (member.__doc__ or "")
+    ]
+    assert internal == []
 
 
 @pytest.mark.slow
