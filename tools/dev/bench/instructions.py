@@ -232,6 +232,8 @@ def _count_warmed_up_instructions(
     action: Callable[[_InstructionCounter], object], counter: _InstructionCounter
 ) -> int:
     action(counter)
+    # Otherwise, Lua's collector may happen to run during the action, and add a tenth to the count.
+    counter.send_from_each_client([encode(["EVAL", "collectgarbage('collect')", "0"])])
     return counter.count(partial(action, counter)) // _CLIENT_COUNT
 
 
