@@ -342,17 +342,15 @@ def _table(results: SectionResults, client: str) -> Table:
         counts = [f"{sum(each):,.0f}" for each in (errors, lost)]
         times_s = (statistics.median(waits_s), max(waits_s), mean_s)
         times = [f"{format_seconds(time_s)} s" for time_s in times_s]
-        rows.append([event.name, *counts, *times, f"{_YEARLY_BUDGET_S // mean_s:,.0f}"])
+        # Three trials don't support more than two significant digits.
+        per_year = float(f"{_YEARLY_BUDGET_S // mean_s:.2g}")
+        rows.append([event.name, *counts, *times, f"{per_year:,.0f}"])
     return Table(f"availability-{client}", rows)
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
     for client in _CLIENT_OPTIONS:
         yield _table(results, client)
-    per_year = {row[0]: row[-1] for row in _table(results, "recommended").rows}
-    plurals = ("crashes", "dead machines", "hung processes", "rolling upgrades", "reshards")
-    for event, plural in zip((*FAULTS, ROLLING_UPGRADE, RESHARD), plurals, strict=True):
-        yield Sentence(GOALS_PAGE, f"{{count}} {plural}", {"count": per_year[event]})
     yield Sentence(
         "docs/pages/develop/application.md",
         "took {recommended} s with these settings, and {default} s with the defaults",

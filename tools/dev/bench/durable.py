@@ -28,7 +28,7 @@ from .harness import DURABLE, ClusterServer, cluster_servers
 from .measure import require_program, run_workload_without_setup
 from .report import format_number
 from .results import Sample, SectionResults
-from .section import Case, Publication, Section, Setup, Table
+from .section import GOALS_PAGE, Case, Publication, Section, Sentence, Setup, Table
 from .servers import CLUSTRIO, REDIS
 from .workloads import VALUE_BYTES, Workload
 
@@ -152,6 +152,12 @@ class _Comparison:
         return f"{self.workload}, compared with {self.baseline}"
 
 
+_READS_DURING_WRITES: Final = _Comparison(
+    "GET with 20 concurrent writers",
+    CLUSTRIO,
+    _measure_reads_during_writes,
+    ("p50_ms", "p99_ms"),
+)
 _COMPARISONS: Final = (
     _Comparison(
         "SET, 50 clients",
@@ -165,12 +171,7 @@ _COMPARISONS: Final = (
         partial(_run, Workload("SET", _SET_COMMAND, 50, 16, 600_000)),
         ("requests_per_s",),
     ),
-    _Comparison(
-        "GET with 20 concurrent writers",
-        CLUSTRIO,
-        _measure_reads_during_writes,
-        ("p50_ms", "p99_ms"),
-    ),
+    _READS_DURING_WRITES,
     _Comparison("SET, one client", REDIS, partial(_measure_replicated_writes, 1, 1), ("p50_ms",)),
     _Comparison(
         "SET, 50 clients, pipelines of 16",
@@ -214,6 +215,8 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
             name = f"{each.workload}: {_METRIC_LABELS[metric]}"
             rows.append([name, labels[each.baseline], *cells])
     yield Table("durable", rows)
+    read_ms = results.median(_READS_DURING_WRITES.name, CLUSTRIO, "p50_ms")
+    yield Sentence(GOALS_PAGE, "the median `GET` takes {time} ms", {"time": f"{read_ms:.2f}"})
 
 
 DURABLE_SHARDS: Final = Section("durable", "the cost of cluster-durable", 3, _cases, _publish)
