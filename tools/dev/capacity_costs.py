@@ -6,7 +6,7 @@ request path, and after the `production` benchmark, whose results it uses.
 
 import platform
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import linear_regression, median
@@ -24,7 +24,9 @@ from .bench.measure import reserve_server_cpu
 from .bench.production.dataset import VALUE_BYTES, key_of
 from .bench.production.operations import REPLICA_COUNT, SHARD_COUNT
 from .bench.production.section import FULL_SCALE
-from .bench.results import RESULTS_PATH, read_results
+from .bench.results import RESULTS_PATH, Conditions, SectionResults, format_provenance, read_results
+from .bench.runner import current_conditions
+from .bench.section import Setup
 from .bench.servers import CLUSTRIO
 from .bench.settings.deployment import Deployment
 from .bench.settings.scenarios import PRODUCTION_WORKLOAD, Scenario
@@ -83,8 +85,17 @@ def _measure_read_and_write_us() -> tuple[float, float]:
         return cpu_us(reads), cpu_us(writes)
 
 
-def measure_costs(production: Mapping[str, float]) -> Costs:
+def _describe_measurement(production: Conditions) -> str:
+    """Return the machine, the commits and the Python versions, which `clustrio capacity` prints."""
+    own = format_provenance(current_conditions(Setup(servers={}, is_quick=False)))
+    large = format_provenance(production)
+    exception = "" if large == own else f" (large values, syncs and migrations: {large})"
+    return f"{platform.machine()}, {own}{exception}"
+
+
+def measure_costs(production_results: SectionResults) -> Costs:
     """Take the measurements, and combine them with the totals of the production run."""
+    production = production_results.cases[CLUSTRIO][0].metrics
     empty, small_key_bytes = _measure_memory(expires=False)
     _, expiring_key_bytes = _measure_memory(expires=True)
     read_us, write_us = _measure_read_and_write_us()
@@ -98,7 +109,7 @@ def measure_costs(production: Mapping[str, float]) -> Costs:
     migrated_bytes = shard_bytes * SHARD_COUNT / (SHARD_COUNT + 1)
     return Costs(
         version=__version__,
-        machine=f"{platform.machine()}, Python {platform.python_version()}",
+        machine=_describe_measurement(production_results.conditions),
         key_bytes=round(key_bytes),
         expiry_bytes=round(expiring_key_bytes - small_key_bytes),
         empty_node_bytes=round(empty),
@@ -114,7 +125,7 @@ def main(arguments: Sequence[str]) -> int:
     if arguments:
         print("usage: python -m clustrio.tools.dev.capacity_costs", file=sys.stderr)
         return 2
-    production = read_results(RESULTS_PATH)["production"].cases[CLUSTRIO][0].metrics
+    production = read_results(RESULTS_PATH)["production"]
     lines = [
         f"{name} = {value!r}".replace("'", '"')
         for name, value in attrs.asdict(measure_costs(production)).items()

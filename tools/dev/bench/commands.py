@@ -177,7 +177,8 @@ def _chart(results: SectionResults) -> Chart:
     bars = [chart_bar(results, *each, "cpu_us") for each in _CHART_CASE_BY_LABEL.items()]
     parts = [("CPU time per request", "µs", bars), memory_chart_section(results)]
     legend = "The line is the best of Redis and Valkey. Shorter is better."
-    return Chart("tools/dev/bench/chart.svg", ratio_chart(parts, "CPU and memory", legend))
+    svg = ratio_chart(parts, "CPU and memory", legend)
+    return Chart("tools/dev/bench/chart.svg", svg, page="docs/pages/index.md")
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:

@@ -18,7 +18,7 @@ from clustrio.tools.local.server_process import ServerProcess, StartError
 
 from .measure import sample_alternately
 from .results import Sample, SectionResults
-from .section import Publication, Table
+from .section import LIMITATIONS_PAGE, Publication, Table
 from .servers import REDIS, server_version
 
 FAKEREDIS_CASE: Final = "tests compared with fakeredis"
@@ -186,4 +186,4 @@ def publish_test_speed(results: SectionResults) -> Iterator[Publication]:
     ):
         medians = (results.median(FAKEREDIS_CASE, each, metric) for each in contenders)
         rows.append([label, *map(template.format, medians)])
-    yield Table("fakeredis", rows, "docs/pages/compare/others.md")
+    yield Table("fakeredis", rows, LIMITATIONS_PAGE)

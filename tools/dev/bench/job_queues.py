@@ -13,7 +13,7 @@ from typing import Final
 from clustrio.tools.local.server_process import ServerProcess, StartError
 
 from .. import REPOSITORY_ROOT
-from .comparison import comparison_rows
+from .comparison import comparison_rows, ratio_to_best
 from .measure import (
     QUICK_SCALE,
     BenchmarkStats,
@@ -23,7 +23,7 @@ from .measure import (
 )
 from .results import Sample, SectionResults
 from .scenarios import AOF_AND_REPLICA_OPTIONS, start_replica
-from .section import Case, Section, Setup, Table
+from .section import LIMITATIONS_PAGE, Case, Publication, Section, Sentence, Setup, Table
 
 #: For each workload, its function in `job_clients.py` and the number of tasks per round.
 _WORKLOADS: Final = {
@@ -101,9 +101,18 @@ def _install_libraries() -> Path:
     return directory
 
 
-def _publish(results: SectionResults) -> Iterator[Table]:
+def _publish(results: SectionResults) -> Iterator[Publication]:
     cases = {name: name for name in _CASE_NAMES}
     yield Table("job-queues", comparison_rows(results, "CPU time in µs", cases, "cpu_us"))
+    celery, rq = (
+        [ratio_to_best(results, name, "cpu_us") for name in _CASE_NAMES if name.startswith(library)]
+        for library in ("Celery", "RQ")
+    )
+    yield Sentence(
+        LIMITATIONS_PAGE,
+        "{low} to {high} times as much for Celery, and up to {rq} times for RQ",
+        {"low": f"{min(celery):.1f}", "high": f"{max(celery):.1f}", "rq": f"{max(rq):.1f}"},
+    )
 
 
 JOB_QUEUES: Final = Section(

@@ -32,6 +32,11 @@ class Conditions:
     #: The product name and version of each server, such as "Redis 8.8.0".
     versions: Mapping[str, str]
 
+    @property
+    def python_version(self) -> str:
+        """The version of Python, which is part of the machine's description."""
+        return self.machine.partition("Python ")[2].partition(",")[0]
+
 
 @frozen
 class SectionResults:
@@ -56,6 +61,12 @@ class SectionResults:
         """Return a server's name for tables and charts, such as "Redis 8.8" or "Clustrio"."""
         name, version = self.conditions.versions[server].split()
         return name if name == "Clustrio" else f"{name} {version.rpartition('.')[0]}"
+
+
+def format_provenance(*conditions: Conditions) -> str:
+    """Name the commits and Python versions, as in "at commit 0123abcd with Python 3.14.8"."""
+    phrases = (f"at commit {each.commit} with Python {each.python_version}" for each in conditions)
+    return ", or ".join(dict.fromkeys(phrases))
 
 
 def read_results(path: Path) -> dict[str, SectionResults]:

@@ -7,12 +7,14 @@ from typing import Final
 from attrs import field, frozen
 
 from .report import render_table
-from .results import Sample, SectionResults
+from .results import Conditions, Sample, SectionResults
 
 BENCHMARK_PAGE: Final = "tools/dev/bench/README.md"
 GOALS_PAGE: Final = "docs/pages/how/goals.md"
+LIMITATIONS_PAGE: Final = "docs/pages/compare/others.md"
 _PLACEHOLDER: Final = re.compile(r"\{(\w+)\}")
 _NUMBER_PATTERN: Final = r"\d(?:[\d,.]*\d)?"
+_COMMIT_PATTERN: Final = r"[0-9a-f]{8,}"
 
 
 class PageError(Exception):
@@ -45,6 +47,8 @@ class Table:
     #: The first row is the header.
     rows: Sequence[Sequence[str]]
     path: str = BENCHMARK_PAGE
+    #: A paragraph below the table. The generator supplies it for the tables of a section.
+    caption: str = ""
 
     def apply(self, page: str) -> str:
         """Return the page with the current version of the table."""
@@ -54,26 +58,31 @@ class Table:
         _, has_end, tail = rest.partition(end)
         if page.count(begin) != 1 or not has_end:
             raise PageError(f"{self.path} must contain {begin} exactly once, followed by {end}")
-        return f"{head}{begin}\n\n{render_table(self.rows, is_markdown=True)}\n\n{end}{tail}"
+        blocks = (begin, render_table(self.rows, is_markdown=True), self.caption, end)
+        return head + "\n\n".join(block for block in blocks if block) + tail
 
 
 @frozen
 class Sentence:
     """Figures in the text of a page, such as `Sentence(path, "takes {time} s", {"time": "0.2"})`.
 
-    The page needs no markers. It must contain the template exactly once, with any number in place
-    of each placeholder, and with any line breaks.
+    The page needs no markers. It must contain the template exactly once, with any number or
+    commit in place of each placeholder, and with any line breaks.
     """
 
     path: str
     template: str
     numbers: Mapping[str, str]
+    #: Whether the page must have a `provenance_note()`. Sample output needs none, and the README's
+    #: figures are covered by the caption of its table.
+    needs_note: bool = True
 
     def apply(self, page: str) -> str:
         """Return the page with the current figures."""
         parts = _PLACEHOLDER.split(self.template)
         literals = [r"\s+".join(map(re.escape, text.split(" "))) for text in parts[::2]]
-        matches = list(re.finditer(f"({_NUMBER_PATTERN})".join(literals), page))
+        gap = f"({_COMMIT_PATTERN}|{_NUMBER_PATTERN})"
+        matches = list(re.finditer(gap.join(literals), page))
         if len(matches) != 1:
             raise PageError(f"{self.path} has {len(matches)} matches for: {self.template}")
         for group, name in reversed(list(enumerate(parts[1::2], 1))):
@@ -88,6 +97,8 @@ class Chart:
 
     path: str
     svg: str
+    #: The page that shows the chart.
+    page: str = BENCHMARK_PAGE
 
     def apply(self, page: str) -> str:
         """Return the current version of the file."""
@@ -95,6 +106,15 @@ class Chart:
 
 
 Publication = Table | Sentence | Chart
+
+
+def provenance_note(path: str, section_name: str, conditions: Conditions) -> Sentence:
+    """Return the phrase that names the source of a page's charts, and of figures in its text."""
+    return Sentence(
+        path,
+        f"`{section_name}` benchmark at commit {{commit}} with Python {{python}}",
+        {"commit": conditions.commit, "python": conditions.python_version},
+    )
 
 
 @frozen

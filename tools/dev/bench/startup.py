@@ -95,10 +95,14 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     yield Table("startup", rows)
     yield from publish_test_speed(results)
     start_s = results.median("server", CLUSTRIO, "start_s")
-    yield Sentence("README.md", "A node takes {time} s to start", {"time": f"{start_s:.1f}"})
+    yield Sentence(
+        "README.md", "A node takes {time} s to start", {"time": f"{start_s:.1f}"}, needs_note=False
+    )
     printed_s = results.median("clustrio up", CLUSTRIO, "printed_s")
     for path in _TRANSCRIPT_PAGES:
-        yield Sentence(path, "6 nodes are ready after {time} s", {"time": f"{printed_s:.1f}"})
+        yield Sentence(
+            path, "6 nodes are ready after {time} s", {"time": f"{printed_s:.1f}"}, needs_note=False
+        )
 
 
 STARTUP: Final = Section(

@@ -8,7 +8,7 @@ from attrs import frozen
 from .availability import PARTITIONS, SHORT_NODE_TIMEOUT_MS, Event
 from .comparison import format_cost
 from .harness import FAULTS, format_seconds
-from .results import SectionResults
+from .results import SectionResults, format_provenance
 from .section import BENCHMARK_PAGE, PageError, Table
 from .servers import CLUSTRIO, REDIS, VALKEY
 
@@ -78,4 +78,14 @@ def summary_tables(results: Mapping[str, SectionResults]) -> list[Table]:
     rows = [["Measurement", *map(results["commands"].label, _SERVERS)]]
     for row in _ROWS:
         rows.append([row.label, *(row.cell(results[row.section], server) for server in _SERVERS)])
-    return [Table("summary", rows, path) for path in ("README.md", BENCHMARK_PAGE)]
+    sections = [row.section for row in _ROWS]
+
+    def caption(*names: str) -> str:
+        provenance = format_provenance(*(results[name].conditions for name in names))
+        return f"Medians of three runs {provenance}. Ignore differences below 20%."
+
+    return [
+        # The README has no room for a separate note about the startup time below its table.
+        Table("summary", rows, "README.md", caption(*sections, "startup")),
+        Table("summary", rows, BENCHMARK_PAGE, caption(*sections)),
+    ]

@@ -5,10 +5,21 @@ from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 
+from attrs import evolve
+
 from .. import REPOSITORY_ROOT
 from ..bench.catalog import SECTIONS
-from ..bench.results import RESULTS_PATH, SectionResults, read_results
-from ..bench.section import PageError, Publication, Section, Table
+from ..bench.results import RESULTS_PATH, SectionResults, format_provenance, read_results
+from ..bench.section import (
+    BENCHMARK_PAGE,
+    Chart,
+    PageError,
+    Publication,
+    Section,
+    Sentence,
+    Table,
+    provenance_note,
+)
 from ..bench.summary import summary_tables
 from . import write_or_check
 
@@ -33,6 +44,24 @@ def _conditions_table(results: Mapping[str, SectionResults]) -> Table:
     return Table("conditions", rows)
 
 
+def _publish_with_provenance(section: Section, results: SectionResults) -> Iterator[Publication]:
+    """Yield a section's publications, with a caption for each table and a note for each page."""
+    caption = f"Measured {format_provenance(results.conditions)}."
+    pages_with_note = set[str]()
+    for publication in section.publish(results):
+        if isinstance(publication, Chart):
+            pages_with_note.add(publication.page)
+        elif isinstance(publication, Sentence) and publication.needs_note:
+            pages_with_note.add(publication.path)
+        if isinstance(publication, Table):
+            yield evolve(publication, caption=caption)
+        else:
+            yield publication
+    # On the benchmark page, each chart and sentence is next to a table of the same section.
+    for path in sorted(pages_with_note - {BENCHMARK_PAGE}):
+        yield provenance_note(path, section.name, results.conditions)
+
+
 def _publications(
     sections: Sequence[Section], results: Mapping[str, SectionResults]
 ) -> Iterator[Publication]:
@@ -43,7 +72,7 @@ def _publications(
         )
     yield _conditions_table({each.name: results[each.name] for each in sections})
     for section in sections:
-        yield from section.publish(results[section.name])
+        yield from _publish_with_provenance(section, results[section.name])
     if tuple(sections) == SECTIONS:  # A subset may be missing some of the summary's results.
         yield from summary_tables(results)
 

@@ -37,7 +37,7 @@ class _CasesWithDefault(dict[str, list[Sample]]):
 
 
 RESULTS = SectionResults(
-    Conditions("0123abcd", "2026-01-01", "a machine", 0.0, VERSIONS),
+    Conditions("0123abcd", "2026-01-01", "a machine, Python 3.14.8", 0.0, VERSIONS),
     _CasesWithDefault(
         {
             "HGET -P 16": _samples({"redis": 4.0, "valkey": 2.0, "clustrio": 3.0}),
@@ -58,7 +58,7 @@ def test_command_table_adds_every_workload_that_is_slower_than_best_server() -> 
 
 
 def test_job_queue_table_compares_clustrio_with_best_server() -> None:
-    (table,) = JOB_QUEUES.publish(RESULTS)
+    table, _ = JOB_QUEUES.publish(RESULTS)
     assert isinstance(table, Table)
     assert ["RQ", "-", "4.00", "2.00", "2.50", "1.25"] in table.rows
 

@@ -35,7 +35,9 @@ def _availability_results(**values: float) -> SectionResults:
     versions = {CLUSTRIO: "Clustrio 0.1.0", REDIS: "Redis 8.8.0", VALKEY: "Valkey 9.1.0"}
     samples = [Sample(server, {**metrics, "outage_s": 1}) for server in versions]
     cases = dict.fromkeys([*(event.name for event in EVENTS), "Loss of a zone"], samples)
-    return SectionResults(Conditions("0123abcd", "2026-01-01", "a machine", 0.0, versions), cases)
+    return SectionResults(
+        Conditions("0123abcd", "2026-01-01", "a machine, Python 3.14.8", 0.0, versions), cases
+    )
 
 
 def test_downtime_is_sum_of_stalls_or_else_longest_wait() -> None:

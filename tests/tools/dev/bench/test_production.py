@@ -18,7 +18,7 @@ from clustrio.tools.dev.bench.production.recording import (
 from clustrio.tools.dev.bench.production.run import summarize
 from clustrio.tools.dev.bench.production.section import PRODUCTION, find_violations
 from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
-from clustrio.tools.dev.bench.section import BENCHMARK_PAGE, GOALS_PAGE
+from clustrio.tools.dev.bench.section import BENCHMARK_PAGE, GOALS_PAGE, LIMITATIONS_PAGE
 from clustrio.tools.dev.gen.benchmarks import updated_pages
 
 pytestmark = pytest.mark.posix
@@ -115,14 +115,16 @@ def test_wrong_reply_during_a_failure_and_unexplained_loss_are_violations() -> N
 def test_results_fill_the_tables_and_the_chart() -> None:
     versions = {"clustrio": "Clustrio 0.1.0", "redis": "Redis 8.8.0", "valkey": "Valkey 9.1.0"}
     totals = _totals(Recording(), Recording()) | {"offered_per_s": 10}
+    totals |= {"quiet_p99_ms": 1, "quiet_cpu_us": 1}
     second = {"answered_per_s": 0, "p99_ms": 0}
     cases = {name: [Sample(name, totals), Sample(name, second)] for name in versions}
-    results = SectionResults(Conditions("", "", "", 0, versions), cases)
+    results = SectionResults(Conditions("0123abcd", "", "Python 3.14.8", 0, versions), cases)
     pages = updated_pages(REPOSITORY_ROOT, [PRODUCTION], {"production": results})
     page = pages.pop(REPOSITORY_ROOT / BENCHMARK_PAGE)
     assert "| Replace the machine | Valkey 9.1 |" in page
     for row in ("p99 latency of the worst second", "Run time of their", "Wait of their"):
         assert f"| {row}" in page
     assert "caused 0 failed requests" in pages.pop(REPOSITORY_ROOT / GOALS_PAGE)
+    assert "shard took 1.0 times" in pages.pop(REPOSITORY_ROOT / LIMITATIONS_PAGE)
     (chart,) = pages.values()
     assert "3. Lose a machine" in ElementTree.fromstring(chart).itertext()

@@ -11,12 +11,14 @@ from clustrio.tools.dev.bench.results import (
     Conditions,
     Sample,
     SectionResults,
+    format_provenance,
     read_results,
     write_results,
 )
 from clustrio.tools.dev.bench.section import (
     BENCHMARK_PAGE,
     Case,
+    Chart,
     PageError,
     Publication,
     Section,
@@ -28,7 +30,15 @@ from clustrio.tools.dev.gen.benchmarks import MissingResultsError, updated_pages
 
 pytestmark = pytest.mark.posix
 
-CONDITIONS = Conditions("0123abcd", "2026-01-01", "a machine", 0.0, {"clustrio": "Clustrio 0.1.0"})
+CONDITIONS = Conditions(
+    "0123abcd",
+    "2026-01-01",
+    "a machine, Python 3.14.8, compiled core",
+    0.0,
+    {"clustrio": "Clustrio 0.1.0"},
+)
+OLD_NOTE = "See the `failover` benchmark at commit fedc9876 with Python 3.11.2."
+NEW_NOTE = "See the `failover` benchmark at commit 0123abcd with Python 3.14.8."
 SETUP = Setup({}, is_quick=False)
 
 
@@ -96,11 +106,45 @@ def test_table_that_is_missing_or_repeated_is_an_error(count: int) -> None:
 def test_changing_any_sample_changes_the_published_pages(tmp_path: Path) -> None:
     (tmp_path / BENCHMARK_PAGE).parent.mkdir(parents=True)
     (tmp_path / BENCHMARK_PAGE).write_text("<!-- table: conditions --><!-- end of table -->")
-    (tmp_path / "README.md").write_text("It is replaced in 9 s.")
+    (tmp_path / "README.md").write_text(f"It is replaced in 9 s. {OLD_NOTE}")
     sections = [evolve(_section("failover", []), publish=_publish)]
     pages = updated_pages(tmp_path, sections, {"failover": _results(1, 2, 3)})
-    assert pages[tmp_path / "README.md"] == "It is replaced in 2 s."
+    assert pages[tmp_path / "README.md"] == f"It is replaced in 2 s. {NEW_NOTE}"
     assert pages != updated_pages(tmp_path, sections, {"failover": _results(1, 2, 4)})
+
+
+def _pages_with(root: Path, publication: Publication, readme: str) -> dict[Path, str]:
+    (root / BENCHMARK_PAGE).parent.mkdir(parents=True)
+    (root / BENCHMARK_PAGE).write_text("<!-- table: conditions --><!-- end of table -->")
+    (root / "README.md").write_text(readme)
+    section = evolve(_section("failover", []), publish=lambda results: [publication])
+    return updated_pages(root, [section], {"failover": _results(1)})
+
+
+def test_table_caption_names_commit_and_python_version(tmp_path: Path) -> None:
+    table = Table("times", [("Time",)], "README.md")
+    pages = _pages_with(tmp_path, table, "<!-- table: times --><!-- end of table -->")
+    assert (
+        "\n\nMeasured at commit 0123abcd with Python 3.14.8.\n\n" in pages[tmp_path / "README.md"]
+    )
+
+
+@pytest.mark.parametrize(
+    "publication",
+    [Sentence("README.md", "takes {a} s", {"a": "1"}), Chart("chart.svg", "", page="README.md")],
+)
+def test_page_with_figure_but_without_provenance_note_is_an_error(
+    tmp_path: Path, publication: Publication
+) -> None:
+    with pytest.raises(PageError, match="`failover` benchmark at commit"):
+        _pages_with(tmp_path, publication, "It takes 2 s.")
+
+
+def test_provenance_lists_each_commit_once() -> None:
+    other = evolve(CONDITIONS, commit="fedc9876", machine="a machine, Python 3.15.0")
+    assert format_provenance(CONDITIONS, other, CONDITIONS) == (
+        "at commit 0123abcd with Python 3.14.8, or at commit fedc9876 with Python 3.15.0"
+    )
 
 
 def test_section_without_results_is_an_error(tmp_path: Path) -> None:

@@ -114,7 +114,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     ]
     legend = "The line is the best of the others' LRU and LFU. Shorter is better."
     svg = ratio_chart([("Misses with a tenth of the data", "%", bars)], "Misses", legend)
-    yield Chart("docs/pages/cache/eviction.svg", svg)
+    yield Chart("docs/pages/cache/eviction.svg", svg, page="docs/pages/cache/eviction.md")
 
 
 SECTION: Final = Section("eviction", "cache misses of the eviction policies", 8, _cases, _publish)

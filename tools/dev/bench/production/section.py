@@ -12,7 +12,18 @@ from ...workloads.production import DEFAULT_NODE_TIMEOUT_MS, TUNED_NODE_TIMEOUT_
 from ..measure import require_program
 from ..report import format_number, print_progress
 from ..results import Sample, SectionResults
-from ..section import GOALS_PAGE, Case, Chart, Publication, Section, Sentence, Setup, Table
+from ..section import (
+    BENCHMARK_PAGE,
+    GOALS_PAGE,
+    LIMITATIONS_PAGE,
+    Case,
+    Chart,
+    Publication,
+    Section,
+    Sentence,
+    Setup,
+    Table,
+)
 from ..servers import CLUSTRIO, REDIS, VALKEY
 from .chart import draw_chart
 from .operations import EVENTS
@@ -88,6 +99,21 @@ def find_violations(totals: Mapping[str, float]) -> Iterator[str]:
             yield f"{label}: {totals[metric]:,.0f}"
 
 
+def _publish_ratios(own: Mapping[str, float], redis: Mapping[str, float]) -> Iterator[Sentence]:
+    metrics = ("quiet_cpu_us", "quiet_p99_ms", "add_duration_s", "remove_duration_s")
+    ratios = {each: f"{own[each] / redis[each]:.1f}" for each in metrics}
+    yield Sentence(
+        BENCHMARK_PAGE,
+        "{quiet_cpu_us} times Redis' CPU time, and its p99 latency is {quiet_p99_ms} times",
+        ratios,
+    )
+    yield Sentence(
+        LIMITATIONS_PAGE,
+        "adding a shard took {add_duration_s} times as long, and removing it {remove_duration_s}",
+        ratios,
+    )
+
+
 def _publish(results: SectionResults) -> Iterator[Publication]:
     totals = {results.label(s): results.cases[s][0].metrics for s in (REDIS, VALKEY, CLUSTRIO)}
     rows = [["Measurement", *totals]]
@@ -107,6 +133,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
         "caused {add_errors} failed requests. **For {add_downtime_s} s",
     ):
         yield Sentence(GOALS_PAGE, template, numbers)
+    yield from _publish_ratios(totals["Clustrio"], totals[results.label(REDIS)])
     yield Chart("tools/dev/bench/production/chart.svg", draw_chart(results))
 
 

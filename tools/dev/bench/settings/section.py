@@ -23,7 +23,7 @@ from ..measure import (
     sample_alternately,
 )
 from ..results import Sample, SectionResults
-from ..section import Case, Publication, Section, Setup, Table
+from ..section import LIMITATIONS_PAGE, Case, Publication, Section, Sentence, Setup, Table
 from ..servers import CLUSTRIO, REDIS, VALKEY
 from .deployment import Deployment, fill, flush, wait_for_info
 from .scenarios import RECOVERY_STEPS, SCENARIOS, Peer
@@ -152,6 +152,33 @@ def _table(
     return Table(name, rows)
 
 
+def _publish_limitations(results: SectionResults) -> Iterator[Sentence]:
+    def ratios(*cases: str) -> list[float]:
+        return [ratio_to_best(results, case, "cpu_us") for case in cases]
+
+    logins = ratios(*_LOGINS)
+    quiet = ratios(*(name for name, (_, rate, _) in _LIGHT_LOADS.items() if rate))
+    (idle,) = ratios("An idle production cluster")
+    (function,) = ratios("FCALL of one line -P 1")
+    values = {
+        "login_min": min(logins),
+        "login_max": max(logins),
+        "quiet_min": min(quiet),
+        "quiet_max": max(quiet),
+        "idle": idle,
+        "light_max": max(ratios(*_LIGHT_LOADS)),
+        "function": function,
+    }
+    numbers = {name: f"{value:.1f}" for name, value in values.items()}
+    for template in (
+        "connections need {login_min} to {login_max} times the CPU time, and `FCALL` {function}",
+        "needs {quiet_min} to {quiet_max} times the CPU time, and an idle one {idle} times",
+    ):
+        yield Sentence(LIMITATIONS_PAGE, template, numbers)
+    template = "up to {light_max} times Redis' CPU time, new connections {login_max},"
+    yield Sentence("README.md", template, numbers, needs_note=False)
+
+
 def _publish(results: SectionResults) -> Iterator[Publication]:
     for name, heading, is_pipelined in (
         ("settings", "µs without pipelining", False),
@@ -170,6 +197,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     yield _table("settings-light", results, "µs per second and node", cases)
     cases = {name: name for name, (_, rate, _) in _LIGHT_LOADS.items() if rate}
     yield _table("settings-light-latency", results, "p99 latency in µs", cases, "p99_us")
+    yield from _publish_limitations(results)
 
 
 SETTINGS: Final = Section("settings", "CPU time with production settings", 13, _cases, _publish)
