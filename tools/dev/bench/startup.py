@@ -12,6 +12,11 @@ from clustrio.tools.local.cluster import PROCESSES_MODE, THREADS_MODE
 from clustrio.tools.local.server_process import ServerProcess
 
 from .embedded import FAKEREDIS_CASE, publish_test_speed, run_python, sample_test_suites
+from .failover_test_cost import (
+    FAILOVER_TEST_CASE,
+    publish_failover_test_cost,
+    sample_failover_tests,
+)
 from .measure import sample_alternately
 from .results import SectionResults
 from .section import Case, Publication, Section, Sentence, Setup, Table
@@ -75,6 +80,9 @@ def _cases(setup: Setup) -> Iterator[Case]:
         )
         redis_command = setup.servers.get(REDIS)
         yield Case(FAKEREDIS_CASE, partial(sample_test_suites, redis_command, min(rounds, 5)))
+        yield Case(
+            FAILOVER_TEST_CASE, partial(sample_failover_tests, redis_command, min(rounds, 5))
+        )
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
@@ -94,6 +102,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
         rows.append([label, f"{1000 * results.median(*key):,.0f}"])
     yield Table("startup", rows)
     yield from publish_test_speed(results)
+    yield from publish_failover_test_cost(results)
     start_s = results.median("server", CLUSTRIO, "start_s")
     yield Sentence(
         "README.md", "A node takes {time} s to start", {"time": f"{start_s:.1f}"}, needs_note=False
@@ -107,8 +116,8 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
 
 STARTUP: Final = Section(
     "startup",
-    "starting a server or a cluster, and tests compared with fakeredis",
-    3,
+    "starting a server or a cluster, and the cost of tests",
+    6,
     _cases,
     _publish,
 )
