@@ -71,7 +71,7 @@ COVERAGE_TESTS ?= tests/gossip tests/slots tests/sim/cluster \
 # The tests in which the durable and sentinel simulators must find their own planted bugs.
 PROTOCOL_BUG_TESTS := tests/node/durable/raft/test_hunts.py tests/tools/sentinel/test_sim.py
 # The other packages with which our pytest plugin is tested.
-PLUGIN_TEST_PACKAGES := fakeredis freezegun pytest-asyncio pytest-redis rq
+PLUGIN_TEST_PACKAGES := fakeredis freezegun pytest-asyncio pytest-redis rq time-machine
 # The tests of `make test-versions`. Together, they use each dependency.
 VERSION_TESTS := $(addprefix tests/,node/runtime node/extensions test_one_cluster.py) \
 	$(addprefix tests/tools/,cli pytest_cluster) \
