@@ -84,7 +84,7 @@ class Network:
                 'choose other nodes, or "clients"'
             )
         if not self.relays_clients:
-            # Whoever starts such a cluster knows that only its cluster bus can be cut.
+            # The caller has chosen a cluster in which only the cluster bus can be cut.
             return
         for node in self._supervisor.nodes:
             peers = {y for x, y in pairs if x == node.index}

@@ -56,7 +56,7 @@ class NodeFaults:
         self._changing_nodes: Sequence[Node] = ()
 
     def actual_fault(self, node: Node) -> str | None:
-        """Return a node's most severe fault, whoever has caused it."""
+        """Return a node's most severe fault, regardless of its cause."""
         if (state := internals_of(node).process_state) is not ProcessState.RUNNING:
             return "pause" if state.is_alive else "kill"
         if node in self._isolated:

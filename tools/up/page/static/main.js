@@ -44,7 +44,7 @@ const playback = new Playback(source, () => {
 // What the painting functions need besides the cluster's state.
 const view = {
   selectedNode: 1,
-  // The node whose slots are to be moved, while the user is choosing the target.
+  // The source of a slot migration, while the user is choosing the target.
   moveSource: null,
   searchedKey: '',
   hasShortcuts: true,
