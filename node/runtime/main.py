@@ -4,15 +4,13 @@ import contextlib
 import sys
 from collections.abc import Callable
 
-import trio
-
 from ..config import Config, ConfigError
 from ..platforms import files, process, signals
 from ..version import CLUSTRIO_VERSION, REDIS_VERSION
 from .clients.idle import ServeWhileIdleClock
 from .clients.listeners import CannotListenError
 from .server import Server, startup_banner
-from .system.crashes import enable_crash_reports, exit_on_out_of_memory
+from .system.crashes import enable_crash_reports, run_or_exit_without_memory
 from .system.garbage import tune_garbage_collector
 from .system.import_reserve import IMPORT_RESERVE
 from .system.log import RedisLog
@@ -75,8 +73,7 @@ def run_server(
     log.warning("Server initialized")
     IMPORT_RESERVE.install()
     tune_garbage_collector()
-    with exit_on_out_of_memory(log):
-        exit_code = trio.run(server.run, clock=ServeWhileIdleClock(server.plane))
+    exit_code = run_or_exit_without_memory(server.run, log, ServeWhileIdleClock(server.plane))
     with contextlib.suppress(OSError):
         sys.stdout.flush()
     return exit_code

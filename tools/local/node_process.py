@@ -18,7 +18,7 @@ from ...node.config import ConfigError
 from ...node.platforms import children, files, signals, threads
 from ...node.runtime.clients.idle import ServeWhileIdleClock
 from ...node.runtime.clients.listeners import CannotListenError
-from ...node.runtime.system.crashes import exit_on_out_of_memory
+from ...node.runtime.system.crashes import run_or_exit_without_memory
 from ...node.runtime.system.garbage import tune_garbage_collector
 from ...node.runtime.system.process_title import SERVER_NAME, keep_title_updated
 from ...node.safeguards import Safeguards
@@ -107,8 +107,7 @@ def _serve(launch: Mapping[str, Any], fault_pipe: IO[bytes], confirmation_pipe: 
             threads.start(lambda: obey(token), "clustrio-orders")
         return await server.run()
 
-    with exit_on_out_of_memory(server.log):
-        return trio.run(serve, clock=ServeWhileIdleClock(server.plane))
+    return run_or_exit_without_memory(serve, server.log, ServeWhileIdleClock(server.plane))
 
 
 def _hold_between_passes(

@@ -8,12 +8,10 @@ from contextlib import chdir, closing
 from tempfile import TemporaryDirectory
 from typing import Final
 
-import trio
-
 from ...node.cluster_client.topology import Topology
 from ...node.runtime.clients.idle import ServeWhileIdleClock
 from ...node.runtime.clients.listeners import CannotListenError
-from ...node.runtime.system.crashes import exit_on_out_of_memory
+from ...node.runtime.system.crashes import run_or_exit_without_memory
 from ...slots.address import Address
 from ..admin.connection import Connection, ConnectionOptions
 from ..admin.failures import AdminError, UsageError
@@ -98,8 +96,7 @@ def _serve(
         host, port = server.listeners[0].getsockname()
         print(f"Listening on {host}:{port}, acting as a standalone server. Press Ctrl-C to stop.")
         sys.stdout.flush()
-        with exit_on_out_of_memory(server.log):
-            return trio.run(server.run, clock=ServeWhileIdleClock(server.plane))
+        return run_or_exit_without_memory(server.run, server.log, ServeWhileIdleClock(server.plane))
 
 
 def _load_slot_map(topology: Topology, seeds: Sequence[Address], access: ConnectionOptions) -> int:

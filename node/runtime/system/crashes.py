@@ -10,12 +10,14 @@ import faulthandler
 import mmap
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, TextIO
+
+import trio
 
 from ...config import Config
 from ...dispatch.context import Log
-from ...platforms import files
+from ...platforms import files, process
 
 #: Address space held in reserve and released so that the final log line can be written.
 _OOM_LOG_RESERVE_BYTES: Final = 2 * 1024 * 1024
@@ -44,17 +46,30 @@ def enable_crash_reports(config: Config) -> None:
     config.on_change("crash-log-enabled", apply)
 
 
-@contextlib.contextmanager
-def exit_on_out_of_memory(log: Log) -> Iterator[None]:
-    """Log and exit with status 1 if memory runs out. trio would report an internal error."""
-    try:
-        with mmap.mmap(-1, _OOM_LOG_RESERVE_BYTES):
+def run_or_exit_without_memory(
+    main: Callable[[], Awaitable[int]], log: Log, clock: trio.abc.Clock | None = None
+) -> int:
+    """Call `trio.run`. If memory runs out, log that and exit with status 1."""
+    reserve = mmap.mmap(-1, _OOM_LOG_RESERVE_BYTES)
+
+    @contextlib.contextmanager
+    def exit_on_out_of_memory() -> Iterator[None]:
+        try:
             yield
-    except BaseException as failure:
-        if not _is_out_of_memory(failure):
-            raise
-        log.warning("Fatal: out of memory. Set maxmemory well below what the process may use.")
-        raise SystemExit(1) from None
+        except BaseException as failure:
+            reserve.close()
+            if not _is_out_of_memory(failure):
+                raise
+            log.warning("Fatal: out of memory. Set maxmemory well below what the process may use.")
+            process.exit_now(1)
+
+    async def run_main() -> int:
+        # Exit before trio shuts down: without memory, it can wait forever for one of its own tasks.
+        with exit_on_out_of_memory():
+            return await main()
+
+    with reserve, exit_on_out_of_memory():
+        return trio.run(run_main, clock=clock)
 
 
 def _is_out_of_memory(failure: BaseException | None) -> bool:

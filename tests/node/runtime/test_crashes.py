@@ -1,35 +1,68 @@
 """A node that runs out of memory must report that in its log."""
 
+import subprocess
+import sys
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import psutil
 import pytest
-import trio
 
 from clustrio.node.core import IS_COMPILED
-from clustrio.node.runtime.system.crashes import exit_on_out_of_memory
+from clustrio.node.runtime.system.crashes import run_or_exit_without_memory
 from clustrio.node.runtime.system.log import RedisLog
 
 from ...support.platforms import IS_LINUX
-from ...support.raw import integer
+from ...support.raw import encode_command, integer
 from ...support.servers import client_of, start_clustrio
 from ...support.waiting import wait_for
 
+#: Its argument is the last statement of the main task, which runs when no memory is left.
+EXHAUSTING_PROGRAM = """
+import contextlib, resource, sys, psutil, trio
+from clustrio.node.runtime.system.crashes import run_or_exit_without_memory
+from clustrio.node.runtime.system.log import RedisLog
 
-async def fail_in_task(failure: Exception) -> None:
-    async with trio.open_nursery():
-        raise failure
+blocks = []
+last_statement = compile(sys.argv[1], "argument", "exec")
+
+async def fill_memory():
+    limit = psutil.Process().memory_info().vms
+    resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
+    with contextlib.suppress(MemoryError):
+        while True:
+            blocks.append(bytes(50_000))
+    exec(last_statement)
+    await trio.sleep_forever()
+
+async def main():
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(fill_memory)
+
+run_or_exit_without_memory(main, RedisLog(""))
+"""
 
 
-def test_memory_error_is_logged_as_out_of_memory_and_exits(tmp_path: Path) -> None:
-    log = RedisLog(str(tmp_path / "log"))
-    with pytest.raises(SystemExit, match="1"), exit_on_out_of_memory(log):
-        trio.run(fail_in_task, MemoryError())
-    assert (tmp_path / "log").read_text().count("out of memory") == 1
-    with pytest.raises(ExceptionGroup), exit_on_out_of_memory(log):
-        trio.run(fail_in_task, ValueError())
-    assert (tmp_path / "log").read_text().count("out of memory") == 1
+@pytest.mark.skipif(not IS_LINUX, reason="limits the address space")
+@pytest.mark.parametrize(
+    "last_statement",
+    ["bytes(50_000)", "trio.lowlevel.current_trio_token().run_sync_soon(int)"],
+    ids=["in our task", "in a task of trio"],
+)
+def test_process_without_memory_logs_that_and_exits(last_statement: str) -> None:
+    command = [sys.executable, "-c", EXHAUSTING_PROGRAM, last_statement]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (result.returncode, result.stderr) == (1, "")
+    assert result.stdout.count("out of memory") == 1
+
+
+def test_other_failure_is_not_reported_as_out_of_memory(tmp_path: Path) -> None:
+    async def fail() -> int:
+        raise ValueError("a bug")
+
+    with pytest.raises(ValueError, match="a bug"):
+        run_or_exit_without_memory(fail, RedisLog(str(tmp_path / "log")))
+    assert not (tmp_path / "log").exists()
 
 
 @pytest.mark.slow
@@ -38,10 +71,16 @@ def test_memory_error_is_logged_as_out_of_memory_and_exits(tmp_path: Path) -> No
     not IS_COMPILED, reason="the pure-Python core does not ask for memory in advance"
 )
 @pytest.mark.parametrize(
-    ("client_count", "size"), [(1, 400_000_000), (200, 1_000_000), (600, 60_000)]
+    ("client_count", "size", "earlier_request"),
+    [
+        pytest.param(1, 400_000_000, b"", id="one huge request"),
+        pytest.param(200, 1_000_000, b"", id="large requests"),
+        pytest.param(600, 60_000, b"", id="small requests"),
+        pytest.param(600, 60_000, encode_command([b"BLPOP", b"list", b"0"]), id="waiting clients"),
+    ],
 )
 def test_out_of_memory_while_reading_request_is_logged_and_survived(
-    client_count: int, size: int
+    client_count: int, size: int, earlier_request: bytes
 ) -> None:
     with start_clustrio() as server, ExitStack() as stack:
         clients = [stack.enter_context(server.connect()) for _ in range(client_count)]
@@ -49,7 +88,7 @@ def test_out_of_memory_while_reading_request_is_logged_and_survived(
         psutil.Process(server.pid).rlimit(psutil.RLIMIT_AS, (limit, limit))
         for client in clients:
             with suppress(OSError):
-                client.sendall(b"*2\r\n$4\r\nECHO\r\n$%d\r\n" % size)
+                client.sendall(earlier_request + b"*2\r\n$4\r\nECHO\r\n$%d\r\n" % size)
                 for _ in range(size // 20_000):
                     client.sendall(bytes(20_000))
         wait_for(lambda: "Out of memory while reading a request" in server.log())
