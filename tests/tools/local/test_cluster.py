@@ -10,6 +10,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,13 +21,12 @@ import trio
 import clustrio
 from clustrio.node.platforms import children
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.common.wire import CallError
+from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local.cluster import LocalCluster, supervisor_of
 from clustrio.tools.local.errors import (
     LocalServerError,
     NodeDownError,
     NodeStartError,
-    NotSupportedError,
     WaitTimeoutError,
 )
 from clustrio.tools.local.node import cluster_nodes_of
@@ -335,33 +335,29 @@ def test_open_slot_leaves_target_unchanged_if_source_refuses(cluster: LocalClust
 @pytest.mark.usefixtures("no_failovers")
 def test_scripted_error_reply_is_returned_requested_number_of_times(cluster: LocalCluster) -> None:
     owner = cluster.primary_of("key")
-    if is_redis_server(cluster):
-        with pytest.raises(NotSupportedError):
-            cluster.inject_error("TRYAGAIN", key="key")
-        return
     other = next(node for node in cluster.nodes[:3] if node is not owner)
-    cluster.inject_error("ASK", command="GET", key="key", target=other)
-    assert owner.call("SET", "key", "value") == b"OK"
-    with pytest.raises(CallError, match=rf"ASK {key_slot(b'key')} {other.address}"):
-        owner.call("GET", "key")
-    assert owner.call("GET", "key") == b"value"
-    for kind in ("TRYAGAIN", "CLUSTERDOWN", "LOADING", "WRONG words of my own"):
-        cluster.inject_error(kind, key="key", times=2)
-        for _ in range(2):
-            with pytest.raises(CallError, match=kind):
-                owner.call("GET", "key")
-        assert owner.call("GET", "key") == b"value"
-    cluster.inject_error("LOADING", key="key")
-    cluster.clear_injected_errors()
-    assert owner.call("GET", "key") == b"value"
+    # `owner.call()` would bypass the relay, which injects the errors for Redis nodes.
+    with closing(LocalConnection(owner.port)) as connection:
+        cluster.inject_error("ASK", command="GET", key="key", target=other)
+        assert connection.call("SET", "key", "value") == b"OK"
+        with pytest.raises(CallError, match=rf"ASK {key_slot(b'key')} {other.address}"):
+            connection.call("GET", "key")
+        assert connection.call("GET", "key") == b"value"
+        for kind in ("TRYAGAIN", "CLUSTERDOWN", "LOADING", "WRONG words of my own"):
+            cluster.inject_error(kind, key="key", times=2)
+            for _ in range(2):
+                with pytest.raises(CallError, match=kind):
+                    connection.call("GET", "key")
+            assert connection.call("GET", "key") == b"value"
+        cluster.inject_error("LOADING", key="key")
+        cluster.clear_injected_errors()
+        assert connection.call("GET", "key") == b"value"
 
 
 @pytest.mark.usefixtures("no_failovers")
 def test_redis_py_transparently_retries_scripted_tryagain(
     cluster: LocalCluster, client: RedisCluster
 ) -> None:
-    if is_redis_server(cluster):
-        pytest.skip("a real server says what it wants")
     client.set("key", "value")
     other = next(node for node in cluster.nodes[:3] if node is not cluster.primary_of("key"))
     cluster.open_slot(key_slot(b"key"), other)

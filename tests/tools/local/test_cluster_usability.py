@@ -74,12 +74,10 @@ def test_local_cluster_repr_shows_role_and_state_of_each_node(cluster: LocalClus
 def test_local_cluster_increases_default_node_timeout_that_is_too_short_to_form(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """No node can answer within a millisecond, so the cluster would never form with that
-    timeout.
-    """
+    """No node can answer within a millisecond, so no primary would ever get its lease."""
     monkeypatch.setattr("clustrio.tools.local.cluster_lifecycle._STARTUP_STALL_TIMEOUT_S", 0.3)
     with with_internal_options(
-        LocalCluster(3, 0), InternalOptions(default_node_timeout_ms=1)
+        LocalCluster(3, 0, like_redis=False), InternalOptions(default_node_timeout_ms=1)
     ) as cluster:
         assert cluster.node_timeout_ms > 1
         reply = cluster.nodes[2].call("CONFIG", "GET", "cluster-node-timeout")
