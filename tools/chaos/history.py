@@ -80,6 +80,8 @@ class FaultSpan:
     note: str = ""
     #: False if the step failed or was skipped, which makes the run inconclusive.
     has_happened: bool = True
+    #: Whether a failover used FORCE or TAKEOVER, which don't wait for the replica to catch up.
+    is_forced: bool = False
 
 
 @frozen

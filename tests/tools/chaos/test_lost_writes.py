@@ -268,6 +268,30 @@ def test_lost_write_is_excused_if_primary_lost_replica_before_isolation(
     assert lost_values_and_reasons(run_history) == [(1, reason)]
 
 
+@pytest.mark.parametrize(
+    ("earlier", "is_forced", "reason"),
+    [
+        (fault_span("pause", 1000, 4000, (3,)), True, "deposed"),
+        # Without FORCE, the replica must catch up first.
+        (fault_span("pause", 1000, 4000, (3,)), False, ""),
+        # These faults ended long before the failover, or hit another node.
+        (fault_span("pause", 100, 1000, (3,)), True, ""),
+        (fault_span("pause", 1000, 4000, (4,)), True, ""),
+    ],
+)
+def test_lost_write_is_excused_if_failover_was_forced_before_replica_had_caught_up(
+    earlier: FaultSpan, *, is_forced: bool, reason: str
+) -> None:
+    failover = fault_span("failover", 5000, 5100, (3,), is_forced=is_forced)
+    run_history = make_history(
+        [write_op("k", 1, 2500)],
+        [final_read("k", [])],
+        [earlier, failover],
+        [PROMOTED_REPLICA_VIEW],
+    )
+    assert lost_values_and_reasons(run_history) == [(1, reason)]
+
+
 def test_lost_write_is_not_excused_by_crash_without_failover() -> None:
     run_history = make_history(
         [write_op("k", 1, 1900)], [final_read("k", [])], [fault_span("kill", 2000, 2500)]

@@ -80,7 +80,7 @@ def _failures_while_successor_lags(history: History) -> Iterator[_NodeFailure]:
     faults = [each for each in history.faults if each.kind in PROCESS_FAULTS + PARTITION_FAULTS]
     for fault in faults:
         for earlier in faults:
-            if earlier.start_ms < fault.start_ms < earlier.end_ms + RESYNC_ALLOWANCE_MS:
+            if _may_still_be_syncing(earlier, fault.start_ms):
                 failure = Failure(
                     "crash" if fault.kind in PROCESS_FAULTS else "partition",
                     fault.start_ms,
@@ -91,6 +91,34 @@ def _failures_while_successor_lags(history: History) -> Iterator[_NodeFailure]:
                 for node in {*fault.nodes, *fault.peers}:
                     behind = frozenset({*earlier.nodes, *earlier.peers} - {node})
                     yield _NodeFailure(node, failure, behind)
+
+
+def _forced_failovers_to_lagging_replicas(history: History) -> Iterator[_NodeFailure]:
+    """Yield a failure of the primary if its replica was forced to take over before a sync."""
+    for failover in history.faults:
+        if not failover.is_forced:
+            continue
+        (replica,) = failover.nodes
+        for earlier in history.faults:
+            if (
+                earlier.kind in PROCESS_FAULTS + PARTITION_FAULTS
+                and replica in (*earlier.nodes, *earlier.peers)
+                and _may_still_be_syncing(earlier, failover.start_ms)
+            ):
+                failure = Failure(
+                    "partition",
+                    failover.start_ms,
+                    failover.end_ms,
+                    replication_stopped_ms=earlier.start_ms,
+                )
+                # The primary is whichever node served a slot that the replica then took over.
+                for node in {each.node for each in history.operations} - {replica}:
+                    yield _NodeFailure(node, failure, frozenset({replica}))
+
+
+def _may_still_be_syncing(fault: FaultSpan, at_ms: float) -> bool:
+    """Return whether a replica that a fault has affected may lack writes at a later time."""
+    return fault.start_ms < at_ms < fault.end_ms + RESYNC_ALLOWANCE_MS
 
 
 def _interrupted_migrations(history: History) -> Iterator[tuple[frozenset[int], Failure]]:
@@ -116,6 +144,7 @@ class LossWindows:
         self._failures = [
             *(each for fault in history.faults for each in _node_failures(fault, history)),
             *_failures_while_successor_lags(history),
+            *_forced_failovers_to_lagging_replicas(history),
         ]
         self._migrations = list(_interrupted_migrations(history))
 
