@@ -135,6 +135,8 @@ def _inject_fault(
             if node.role == "primary":
                 node.wait_for_replicas()
         _fail_over(deployment, rng)
+        # If the follower first saw the new primary after a flush, the keys would look lost.
+        follower.catch_up()
 
 
 @pytest.mark.parametrize(("source_kind", "target_kind"), _SOURCE_TARGET_PAIRS)
