@@ -292,6 +292,20 @@ def test_lost_write_is_excused_if_failover_was_forced_before_replica_had_caught_
     assert lost_values_and_reasons(run_history) == [(1, reason)]
 
 
+@pytest.mark.parametrize(("targets", "reason"), [((3, 4), "deposed"), ((4, 3), ""), ((), "")])
+def test_forced_failover_only_excuses_losses_for_its_first_target(
+    targets: tuple[int, ...], reason: str
+) -> None:
+    faults = [
+        fault_span("pause", 1000, 4000, (3,)),
+        fault_span("failover", 5000, 5100, targets, is_forced=True),
+    ]
+    run_history = make_history(
+        [write_op("k", 1, 2500)], [final_read("k", [])], faults, [PROMOTED_REPLICA_VIEW]
+    )
+    assert lost_values_and_reasons(run_history) == [(1, reason)]
+
+
 def test_lost_write_is_not_excused_by_crash_without_failover() -> None:
     run_history = make_history(
         [write_op("k", 1, 1900)], [final_read("k", [])], [fault_span("kill", 2000, 2500)]

@@ -96,9 +96,9 @@ def _failures_while_successor_lags(history: History) -> Iterator[_NodeFailure]:
 def _forced_failovers_to_lagging_replicas(history: History) -> Iterator[_NodeFailure]:
     """Yield a failure of the primary if its replica was forced to take over before a sync."""
     for failover in history.faults:
-        if not failover.is_forced:
+        if not (failover.is_forced and failover.nodes):
             continue
-        (replica,) = failover.nodes
+        replica = failover.nodes[0]  # A plan may select several, but only the first is promoted.
         for earlier in history.faults:
             if (
                 earlier.kind in PROCESS_FAULTS + PARTITION_FAULTS
