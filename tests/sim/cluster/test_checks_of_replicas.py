@@ -4,7 +4,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from clustrio.node.replication.primary import ConnectedReplica
+from clustrio.node.replication.primary import ConnectedReplica, ReplicaState
 from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
 from clustrio.tools.dev.sim.cluster.checks.promotions import Promotion, PromotionChecks
 from clustrio.tools.dev.sim.cluster.checks.report import ViolationReporter
@@ -12,7 +12,7 @@ from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
 from clustrio.tools.dev.sim.common.verdict import Violation
 
 from .conftest import SimulatedClusterFactory
-from .steps import migrate, shard_of, start_checks, start_pair
+from .steps import migrate, partition, shard_of, start_checks, start_pair
 
 
 @pytest.mark.parametrize("cause", [None, "fault", "bug"])
@@ -29,6 +29,28 @@ def test_replica_may_only_be_a_second_behind_because_of_a_fault(
     cluster.write_keys(1)
     with pytest.raises(Violation, match="behind") if cause == "bug" else nullcontext():
         cluster.run(3)
+
+
+def test_replica_may_be_behind_until_tcp_resends_its_confirmation_of_a_full_sync(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster, primary, replica = start_pair(
+        simulate, "classic", appendonly="no", key_load_delay=20_000
+    )
+    cluster.write_keys(5)
+    start_checks(cluster)
+    replica.kill()
+    replica.start()
+    assert cluster.run(5, lambda: cluster.log_lines_containing("sync: Loading DB in memory")[1:])
+    cluster.run(0.02)
+    partition([primary], [replica])
+    cluster.run(4)
+    cluster.heal()
+    cluster.write_keys(1)
+    cluster.run(1.5)
+    (link,) = primary.server_state_machine.replication.replicas
+    assert link.state is ReplicaState.WAITS_FOR_ACK
+    assert cluster.run_until(lambda: replica.string_values() == primary.string_values(), 10)
 
 
 @pytest.mark.parametrize("has_primary_lost_its_data", [True, False])
