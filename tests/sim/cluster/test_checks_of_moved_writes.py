@@ -7,6 +7,7 @@ import pytest
 from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
 from clustrio.tools.dev.sim.cluster.checks.ledger import LossCause
 from clustrio.tools.dev.sim.cluster.checks.migrations import member_ids
+from clustrio.tools.dev.sim.cluster.clients import PORT
 from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
 
 from .conftest import SimulatedClusterFactory
@@ -80,6 +81,42 @@ def test_replica_need_only_keep_a_lost_write_if_its_shard_has_not_deleted_that_c
         node.server_state_machine.keyspace.database(0).remove_many([b"{b}key"])
         checks.ledger.check_writes_in_memory(node)
     assert bool(cluster.log_lines_containing(f"{replica} erased the last")) != has_missed_deletion
+
+
+def test_replica_may_apply_a_late_deletion_of_a_key_that_its_restarted_primary_moves_again(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shards = Shards(simulate, 1, 0, 0, appendonly="no")
+    cluster = shards.cluster
+    source = shards.source
+    replica = shards.replica
+    key = shards.keys[0]
+    checks = start_checks(cluster)
+    assert checks.slot_owner_checks is not None
+    assert source.call("SAVE") == b"OK"
+    assert source.call("SET", key, "<00001>") == b"OK"
+    checks.ledger.add(b"<00001>", key, source, None)
+    shards.wait(lambda: replica.string_values() == source.string_values())
+    opened = checks.slot_owner_checks.open_slot("{b}", source, shards.target)
+    assert opened is not None
+    shards.open_slot()
+    cluster.isolate(replica)
+    shards.wait(lambda: source.gossip_state.nodes[replica.node_id].is_failed)
+    opened.on_migrate_sent(source, [key.encode()])
+    assert shards.move_keys() == b"OK"
+    checks.slot_owner_checks.on_migrate_succeeded(opened, source, shards.target)
+    source.kill()
+    checks.on_exit(source)
+    source.start()
+    shards.wait(lambda: source.is_loaded and source.gossip_state.is_ok)
+    checks.on_step(source)
+    assert cluster.log_lines_containing("may lose <00001>")
+    assert source.call("MIGRATE", shards.target.ip, PORT, key, 0, 200, "REPLACE") == b"OK"
+    checks.check_all_nodes()
+    # The DEL of the first MIGRATE arrives, which the killed process had left in its socket.
+    replica.server_state_machine.keyspace.database(0).remove_many([key.encode()])
+    checks.ledger.check_writes_in_memory(replica)
+    assert not cluster.log_lines_containing("erased the last")
 
 
 def test_source_need_not_keep_a_write_that_has_survived_a_permitted_loss_and_moved(

@@ -112,7 +112,13 @@ class OpenSlot:
             )
         if not target.owns_key(self._tag):
             # The target's own writes stay required: no ASK is sent before a deletion is settled.
-            self.writes_on_target -= self._writes_to(keys) - self._acknowledged_by_target
+            moved = self.writes_on_target - self._acknowledged_by_target
+            returned = moved & self._writes_to(keys)
+            self.writes_on_target -= returned
+            # A lagging replica may still receive the previous primary's deletion of these writes.
+            deleted = returned - stored_writes.tokens_in_memory(source, self._tag)
+            for replica in source.replicas:
+                self._ledger.outdated_copies[replica] |= deleted
 
     def _writes_to(self, keys: Collection[str]) -> set[bytes]:
         required = self._ledger.required_writes_by_hash_tag[self._tag]
