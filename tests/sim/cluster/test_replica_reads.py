@@ -117,6 +117,34 @@ def test_returning_replica_does_not_serve_slot_whose_migration_it_missed(
     assert cluster.run_until(lambda: read(replica) == b"value", 15)
 
 
+@pytest.mark.xfail(
+    reason="a known limitation, as in Redis", raises=pytest.fail.Exception, strict=True
+)
+def test_returning_replica_does_not_serve_slot_that_its_primary_gained_after_a_rollback(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(
+        0, 1, 0, cluster_node_timeout=1000, repl_diskless_sync_delay=0, appendonly="no"
+    )
+    source, target, _, replica = cluster.nodes
+    assert cluster.call("SET", KEY, "value") == b"OK"
+    # This keeps the replica's offset above that of the target's next process.
+    assert cluster.call("SET", "{c}large", "x" * 10_000) == b"OK"
+    assert cluster.run_until(lambda: "{c}large" in replica.string_values(), 10)
+    cluster.isolate(replica)
+    target.kill()
+    target.start()
+    assert cluster.run_until(lambda: target.is_loaded and target.call("GET", "{c}large") is None)
+    migrate(source, target, 0, 1)
+    assert cluster.run_until(lambda: target.owns_key(KEY), 10)
+    cluster.heal()
+    cluster.hold_packets(target, replica, 6, is_bus=False)
+    for _ in range(10):
+        cluster.run(0.5)
+        if read(replica) is None:
+            pytest.fail("the replica compared its offset with one from another branch")
+
+
 def test_restarted_durable_replica_does_not_serve_slot_without_its_keys(
     simulate: SimulatedClusterFactory,
 ) -> None:
