@@ -223,6 +223,20 @@ def test_migrate_fault_skips_slot_of_unfinished_migration(
     assert has_happened == (first_migration == "running")
 
 
+@pytest.mark.parametrize(
+    ("option", "is_forced"), [("", False), ("FORCE", True), ("TAKEOVER", True)]
+)
+def test_failover_fault_records_whether_it_waits_for_the_replica(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, option: str, *, is_forced: bool
+) -> None:
+    recorder = HistoryRecorder(History(Plan("x")), [])
+    runner = FaultRunner(Plan("x"), cluster, recorder, list)
+    monkeypatch.setattr(cluster, "failover", lambda replica, option: 0.1)
+    runner.start_fault(FaultPlan("failover", 0.0, 1.0, ("node:4",), (), {"option": option}))
+    wait_for(lambda: recorder.history.faults)
+    assert recorder.history.faults[0].is_forced == is_forced
+
+
 def test_crash_fails_the_run_even_if_a_fault_restarts_the_node(cluster: FakeCluster) -> None:
     history = History(Plan("x"))
     runner = FaultRunner(history.plan, cluster, HistoryRecorder(history, []), list)
