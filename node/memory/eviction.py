@@ -108,6 +108,12 @@ class Eviction:
         self._set_overhead(overhead)
         self._next_overhead_check_ms = next_check_ms(self._context, self._clients)
 
+    def on_output_queued(self) -> None:
+        """Count the output that a client hasn't read yet, before the next write is accepted."""
+        is_due = self._context.clock.monotonic_ms >= self._next_overhead_check_ms
+        if is_due and self._memory_limit.maxmemory_bytes:
+            self._measure_non_data_memory()
+
     def _set_overhead(self, overhead: MemoryOverhead) -> None:
         self._memory_limit.set_overhead(overhead)
         self._compression.set_non_data_memory(

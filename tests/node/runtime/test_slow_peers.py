@@ -129,6 +129,25 @@ def test_idle_timeout_does_not_close_client_that_is_reading_reply() -> None:
         plane.close_all()
 
 
+def test_unread_reply_counts_toward_maxmemory_before_the_next_tick() -> None:
+    node = MemoryNode(maxmemory=6 << 20)
+    node.call("SET", "k", "x" * (4 << 20))
+    plane = DataPlane(node.machine)
+    plane._update_cached_time = lambda: None  # type: ignore[method-assign]
+    client = SocketPairClient(plane)
+    client.shrink_buffers()
+    with client.socket:
+        client.send(b"GET k\r\n")
+        plane.run_one_pass(plane.poller.poll(0))
+        assert str(node.call("SET", "other", "v")).startswith("OOM")
+        while client.session.buffered_output_bytes:
+            client.read_available()
+            plane.run_one_pass(plane.poller.poll(0))
+        node.clock.monotonic_ms += 1
+        assert node.call("SET", "other", "v") == "OK"
+        plane.close_all()
+
+
 def test_tool_connection_sends_large_request_to_slow_node() -> None:
     sent = bytearray()
 

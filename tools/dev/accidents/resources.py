@@ -55,9 +55,7 @@ def slow_subscriber_fills_memory(cluster: LocalCluster) -> Observations:
     subscriber("SUBSCRIBE", "channel")
     for _ in range(280):
         cluster.node(1).call("PUBLISH", "channel", _LARGE_VALUE)
-    writer = Client(cluster.node(1))
-    happens_within(5, lambda: writer("SET", KEY, 1) != "OK")  # Clustrio measures periodically.
-    return {"write": writer("SET", KEY, 1)}
+    return {"write": Client(cluster.node(1))("SET", KEY, 1)}
 
 
 @_on_one_node()
