@@ -63,10 +63,25 @@ def run_or_exit_without_memory(
             log.warning("Fatal: out of memory. Set maxmemory well below what the process may use.")
             process.exit_now(1)
 
+    has_returned = False
+
+    async def watch_trio() -> None:
+        # If a task of trio fails, it cancels all others, but a wait for a thread then never ends.
+        try:
+            await trio.sleep_forever()
+        finally:
+            if not has_returned:
+                with exit_on_out_of_memory():
+                    bytearray(_OOM_LOG_RESERVE_BYTES)
+
     async def run_main() -> int:
+        nonlocal has_returned
+        trio.lowlevel.spawn_system_task(watch_trio)
         # Exit before trio shuts down: without memory, it can wait forever for one of its own tasks.
         with exit_on_out_of_memory():
-            return await main()
+            exit_code = await main()
+        has_returned = True
+        return exit_code
 
     with reserve, exit_on_out_of_memory():
         return trio.run(run_main, clock=clock)

@@ -19,24 +19,30 @@ from ...support.waiting import wait_for
 
 #: Its argument is the last statement of the main task, which runs when no memory is left.
 EXHAUSTING_PROGRAM = """
-import contextlib, resource, sys, psutil, trio
+import contextlib, resource, sys, threading, psutil, trio.testing
+from clustrio.node.platforms import threads
 from clustrio.node.runtime.system.crashes import run_or_exit_without_memory
 from clustrio.node.runtime.system.log import RedisLog
 
 blocks = []
+is_full = threading.Event()
 last_statement = compile(sys.argv[1], "argument", "exec")
 
 async def fill_memory():
+    await trio.testing.wait_all_tasks_blocked()
     limit = psutil.Process().memory_info().vms
     resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
     with contextlib.suppress(MemoryError):
         while True:
             blocks.append(bytes(50_000))
+    is_full.set()
     exec(last_statement)
     await trio.sleep_forever()
 
 async def main():
     async with trio.open_nursery() as nursery:
+        # This wait can't be canceled, and needs a task of trio to end.
+        nursery.start_soon(threads.run_in_thread, is_full.wait)
         nursery.start_soon(fill_memory)
 
 run_or_exit_without_memory(main, RedisLog(""))
