@@ -13,10 +13,12 @@ from typing import Final
 import pytest
 
 from clustrio.node import core
+from clustrio.node.dispatch import requests
 from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.holds import FOREVER_MS, PauseMode, RequestHolds
 from clustrio.node.dispatch.session import Session
 from clustrio.node.dispatch.turns import PASS_PART_NS, TURN_NS, TURN_REQUESTS_MIN
+from clustrio.node.errors import SYSTEM_OUT_OF_MEMORY
 from clustrio.node.formats.rdb import RdbLayout, RdbMetadata
 from clustrio.node.platforms import sockets
 from clustrio.node.resp.encoder import OK, QUEUED, bulk, integer
@@ -502,3 +504,45 @@ def test_flood_neither_lengthens_passes_nor_starves_a_client(
         timed.run_pass()
         assert timed.now_ns - started_ns < 2 * PASS_PART_NS + 3 * len(flooders) * request_ns
         assert polite.received == _PONG
+
+
+# --- running out of memory ------------------------------------------------------------------------
+
+
+def _exhaust_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(requests, "can_allocate_pages", lambda: False)
+    monkeypatch.setattr(requests, "can_get_memory", lambda size_bytes: False)
+
+
+@pytest.mark.parametrize("waits_for", [b"BLPOP list 0\r\n", b""], ids=["an element", "its reader"])
+def test_client_without_memory_is_closed_even_if_it_only_reads_after_sending(
+    timed: TimedNode, monkeypatch: pytest.MonkeyPatch, waits_for: bytes
+) -> None:
+    timed.node.call("SET", "large", "x" * (REPLY_BYTES_PER_TURN_MAX // 2))
+    client = timed.connect()
+    client.session.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 14)
+    client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 14)
+    client.is_reading = False
+    client.send(encode_command([b"GET", b"large"]) + waits_for)
+    timed.run_until(lambda: client.session.buffered_output_bytes)
+    _exhaust_memory(monkeypatch)
+    client.send(b"*2\r\n$4\r\nECHO\r\n$100000\r\n")
+    timed.run_until(lambda: client.session.transport is None)
+    # An element that was popped for this client would be lost.
+    assert timed.node.call("RPUSH", "list", "job") == 1
+    assert timed.node.call("LLEN", "list") == 1
+
+
+def test_queued_client_without_memory_gets_an_error_after_its_earlier_replies(
+    timed: TimedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    timed.step_ns = TURN_NS
+    client = timed.connect()
+    client.send(encode_command([b"INCR", b"count"]) * 1000)
+    timed.run_until(lambda: timed.ended_turn_count)
+    _exhaust_memory(monkeypatch)
+    timed.run_until(lambda: client.session.transport is None)
+    count = int(timed.node.call("GET", "count"))
+    assert count < 1000
+    replies = b"".join(integer(number + 1) for number in range(count))
+    assert client.received == replies + SYSTEM_OUT_OF_MEMORY.encoded()
