@@ -4,10 +4,12 @@ from contextlib import nullcontext
 
 import pytest
 
+from clustrio.node.replication.cron import PING
 from clustrio.node.replication.primary import ConnectedReplica, ReplicaState
 from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
 from clustrio.tools.dev.sim.cluster.checks.promotions import Promotion, PromotionChecks
 from clustrio.tools.dev.sim.cluster.checks.report import ViolationReporter
+from clustrio.tools.dev.sim.cluster.faults import FaultInjector
 from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
 from clustrio.tools.dev.sim.common.verdict import Violation
 
@@ -29,6 +31,36 @@ def test_replica_may_only_be_a_second_behind_because_of_a_fault(
     cluster.write_keys(1)
     with pytest.raises(Violation, match="behind") if cause == "bug" else nullcontext():
         cluster.run(3)
+
+
+def test_replica_may_be_behind_until_packets_that_were_both_held_and_delayed_arrive(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic")
+    start_checks(cluster)
+    cluster.hold_packets(primary, replica, 3, is_bus=False)
+    cluster.delay_packets([primary], [replica], 3)
+    cluster.write_keys(1)
+    cluster.heal()
+    cluster.run(5.5)
+    assert not replica.string_values()
+    assert cluster.run_until(replica.string_values, 2)
+
+
+def test_replica_may_be_behind_until_the_last_sync_of_a_slow_disk_returns(
+    simulate: SimulatedClusterFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic")
+    settings = settings_from_seed(0, (), (), ClusterKind.CLASSIC)
+    faults = FaultInjector(cluster, settings, start_checks(cluster))
+    monkeypatch.setattr(faults, "random_duration_s", lambda: 0.1)
+    faults.slow_disk(primary)
+    # The syncs outlast the fault, and the stream only continues once they have returned.
+    primary.process.block(3)
+    primary.server_state_machine.replication.append_to_stream(PING)
+    cluster.run(2.5)
+    ours, theirs = (node.server_state_machine.replication for node in (replica, primary))
+    assert ours.offset < theirs.offset
 
 
 def test_replica_may_be_behind_until_tcp_resends_its_confirmation_of_a_full_sync(

@@ -342,6 +342,9 @@ class FaultInjector:
             node.log_action("its disk works again")
             node.thread_delay_s = min(delay_s, node.thread_delay_s)
             disk.repair()
+            # The process may still be blocked in the syncs that it has already started.
+            blocked_s = max(0, node.process.local_time_s - self._cluster.now)
+            self._cluster.record_disturbance(node, seconds=blocked_s)
 
         node.log_action(description)
         self._ledger.record_disk_fault(node, seconds)

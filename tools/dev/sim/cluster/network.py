@@ -46,8 +46,9 @@ class FaultyNetwork(World):
     def _record_end_of_faults(self, links: Iterable[tuple[str, str]]) -> None:
         for ips in links:
             link = frozenset(ips)
-            # The packets that are already on their way keep their delay.
-            ends_at = self.now + self.extra_latencies_s.get(ips, 0)
+            # The packets that are already on their way keep their delay, which adds to any hold.
+            held_until = (self.packets_held_until.get((*ips, bus), 0) for bus in (False, True))
+            ends_at = max(self.now, *held_until) + self.extra_latencies_s.get(ips, 0)
             self._disturbed_until[link] = max(self._disturbed_until.get(link, 0), ends_at)
 
     def _faulty_links(self) -> list[tuple[str, str]]:
