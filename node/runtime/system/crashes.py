@@ -66,13 +66,14 @@ def run_or_exit_without_memory(
     has_returned = False
 
     async def watch_trio() -> None:
-        # If a task of trio fails, it cancels all others, but a wait for a thread then never ends.
+        # When one of trio's internal tasks fails, all other tasks are canceled. A shielded wait for
+        # a thread then never ends, so the exception would never reach `run_main`.
         try:
             await trio.sleep_forever()
         finally:
             if not has_returned:
                 with exit_on_out_of_memory():
-                    bytearray(_OOM_LOG_RESERVE_BYTES)
+                    bytearray(_OOM_LOG_RESERVE_BYTES)  # Raises MemoryError if that was the cause.
 
     async def run_main() -> int:
         nonlocal has_returned

@@ -514,26 +514,44 @@ def _exhaust_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(requests, "can_get_memory", lambda size_bytes: False)
 
 
-@pytest.mark.parametrize("waits_for", [b"BLPOP list 0\r\n", b""], ids=["an element", "its reader"])
-def test_client_without_memory_is_closed_even_if_it_only_reads_after_sending(
-    timed: TimedNode, monkeypatch: pytest.MonkeyPatch, waits_for: bytes
+@pytest.mark.parametrize(
+    "earlier_requests",
+    [b"GET large\r\n", b"BLPOP list 0\r\n", b"GET large\r\nBLPOP list 0\r\n"],
+    ids=["unread reply", "blocked", "both"],
+)
+def test_out_of_memory_disconnects_client_that_is_not_reading(
+    timed: TimedNode, monkeypatch: pytest.MonkeyPatch, earlier_requests: bytes
 ) -> None:
     timed.node.call("SET", "large", "x" * (REPLY_BYTES_PER_TURN_MAX // 2))
     client = timed.connect()
     client.session.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 14)
     client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 14)
     client.is_reading = False
-    client.send(encode_command([b"GET", b"large"]) + waits_for)
-    timed.run_until(lambda: client.session.buffered_output_bytes)
+    client.send(earlier_requests)
+    timed.run_until(lambda: client.session.buffered_output_bytes or client.session.is_blocked)
     _exhaust_memory(monkeypatch)
     client.send(b"*2\r\n$4\r\nECHO\r\n$100000\r\n")
     timed.run_until(lambda: client.session.transport is None)
+    client.is_reading = True
+    client.transfer()
+    assert b"OOM" not in client.received
     # An element that was popped for this client would be lost.
     assert timed.node.call("RPUSH", "list", "job") == 1
     assert timed.node.call("LLEN", "list") == 1
 
 
-def test_queued_client_without_memory_gets_an_error_after_its_earlier_replies(
+def test_memory_error_while_discarding_input_only_closes_the_client(timed: TimedNode) -> None:
+    def fail(size_bytes: int) -> bytes:
+        raise MemoryError
+
+    connection = timed.connect().session.transport
+    connection.receive = fail
+    connection.session.close(after_reply=True)
+    timed.plane._close_or_update_events(connection)
+    assert not timed.plane.connections
+
+
+def test_queued_client_gets_out_of_memory_error_after_its_earlier_replies(
     timed: TimedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     timed.step_ns = TURN_NS

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
+import pytest
 from attrs import evolve
 
 from clustrio.gossip.model.slot_record import SlotRecord
@@ -37,6 +38,10 @@ FIRST_SHARD_KEY = "{06S}"
 SECOND_SHARD_KEY = "list"
 #: Longer than any scenario.
 FOREVER_S = 1000
+#: Marks a test that calls `pytest.fail` because of a documented limit.
+KNOWN_LIMITATION = pytest.mark.xfail(
+    reason="a known limitation, as in Redis", raises=pytest.fail.Exception, strict=True
+)
 
 
 def start_pair(
