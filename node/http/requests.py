@@ -24,8 +24,6 @@ BODY_BYTES_MAX: Final = 6 * VALUE_BYTES_MAX + 1024
 TTL_SECONDS_MAX: Final = 100 * 366 * 24 * 3600
 RAW_CONTENT_TYPE: Final = "application/octet-stream"
 _CACHE_PATH: Final = "/cache/"
-#: The bytes before the key in a request that reads a value.
-GET_REQUEST_PREFIX: Final = b"GET /cache/"
 _FORM_CONTENT_TYPE: Final = "application/x-www-form-urlencoded"
 #: Matches our ETags. JSON responses have weak ETags because they include the remaining TTL, but
 #: these identify the value just as precisely as strong ones.

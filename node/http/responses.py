@@ -142,9 +142,7 @@ def are_successful_get_replies(replies: Sequence[Reply]) -> bool:
     )
 
 
-def build_get_response(
-    operation: requests.Get | requests.ClientHeaders, value: Reply, ttl_ms: Reply
-) -> Response:
+def build_get_response(operation: requests.Get, value: Reply, ttl_ms: Reply) -> Response:
     """Build the response to a read from the replies to `value_and_ttl_commands`."""
     if not isinstance(value, bytes):
         miss = f"{{{_value_and_ttl_as_json_fields(None, None)}}}\n".encode()

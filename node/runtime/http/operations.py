@@ -72,7 +72,7 @@ class OperationRunner:
                     if replies is None:
                         replies = self.run_local_commands(session, commands)
                     while len(replies) < len(commands):
-                        replies += self.parse_replies((yield))
+                        replies += self._parse_replies((yield))
                 else:
                     replies = yield from self._run_remote_commands(session, address, commands)
                 dispatch.on_batch_replies(message, replies)
@@ -86,9 +86,9 @@ class OperationRunner:
         data = encode(*commands)
         with FATAL_ON_ERROR:
             data = self._machine.process_input(session, data)
-        return self.parse_replies(data)
+        return self._parse_replies(data)
 
-    def parse_replies(self, data: bytes) -> list[Reply]:
+    def _parse_replies(self, data: bytes) -> list[Reply]:
         """Return the replies that this output of the session completes."""
         self._reply_parser.feed(data)
         return list(iter(self._reply_parser.gets, ...))
@@ -113,7 +113,7 @@ class OperationRunner:
         for command in [("RESET",), *([("AUTH", *credentials)] if credentials else ())]:
             replies = self.run_local_commands(session, [command])
             while not replies:
-                replies = self.parse_replies((yield))
+                replies = self._parse_replies((yield))
             if isinstance(replies[0], hiredis.ReplyError):
                 raise http_error_from_reply(str(replies[0]))
         self.credentials = credentials

@@ -122,5 +122,5 @@ def test_running_requests_does_not_advance_virtual_clock() -> None:
 
 
 def test_http_get_reports_zero_ttl_if_key_expires_between_get_and_pttl() -> None:
-    response = build_get_response(requests.ClientHeaders(), b"v", -2)
+    response = build_get_response(requests.Get(b"k"), b"v", -2)
     assert b'"ttl_remaining": 0' in response.body

@@ -8,15 +8,13 @@ from clustrio.node.cluster.cluster import Cluster
 from clustrio.node.dispatch.session import DRAINING
 from clustrio.node.http.conversation import HttpError
 from clustrio.node.http.responses import http_error_from_reply
-from clustrio.node.platforms import sockets
 from clustrio.node.replication.replica import LinkState
-from clustrio.node.runtime.clients.dataplane import DataPlane
 
 from ...support.clustered_node import SilentBus, node_serving_slots
 from ...support.cycles import collect_young_cycles, collections_disabled
 from ...support.fake_replicas import attach_replica
 from ...support.http_client import FakeHttpClient
-from ...support.memory_node import MemoryNode, node_without_effect_recording
+from ...support.memory_node import MemoryNode
 from ...support.platforms import short_id
 
 _VALUE = b"v" * 500_000
@@ -229,10 +227,6 @@ def test_open_http_connection_rejects_revoked_credentials(
     for _ in range(2):
         assert client.send(request).startswith(b"HTTP/1.1 200 ")
     client.node.call("ACL", "SETUSER", *revocation.split())
-    if method == b"GET":
-        assert client.session.non_resp_read_fast_path is not None
-        *_, respond_in_core = client.session.non_resp_read_fast_path
-        assert respond_in_core(b"$1\r\nv\r\n:-1\r\n") is None
     assert client.send(request).startswith(b"HTTP/1.1 401 ")
 
 
@@ -309,33 +303,6 @@ def test_health_endpoint_succeeds_when_maxclients_is_reached(refused: int, statu
     client = FakeHttpClient(MemoryNode(), HttpError(refused, "DENIED", "wait"))
     response = client.send(_request().replace(b"/cache/k", b"/health"))
     assert response.startswith(b"HTTP/1.1 %d " % status)
-
-
-@pytest.mark.parametrize(
-    "more", [b"", b"Accept: application/octet-stream\r\n", b"If-None-Match: *\r\n"]
-)
-def test_http_get_fast_path_in_core_matches_python_responses(more: bytes) -> None:
-    """The core answers a request by itself if it differs from the previous request only in the
-    key.
-    """
-    node = node_without_effect_recording()
-    client = FakeHttpClient(node)
-    plane = DataPlane(node.machine)
-    plane.run_one_pass([])  # This sets the clock.
-    node.call("MSET", "text", 'a "b"', "a/b.c:d-e_f", "v", "bytes", b"\xff")
-    node.call("SET", "volatile", "v", "PX", 5500)
-    node.call("LPUSH", "list", "v")
-    ours, theirs = sockets.open_pair()
-    theirs.settimeout(60)
-    plane.add_client(ours, FakeHttpClient(node).connection)
-    keys = b"text text a/b.c:d-e_f none bytes volatile list te%78t text? text".split()
-    for key in [*keys, b"k" * 250, b"k" * 251, b"", b"text HTTP/1.1\r\n\r\n"]:
-        request = _request(extra_headers=more).replace(b"/k ", b"/%b " % key)
-        theirs.send(request)
-        plane.run_one_pass(plane.poller.poll(0))
-        assert theirs.recv(10_000) == client.send(request)
-    plane.close_all()
-    theirs.close()
 
 
 def test_http_client_that_reads_response_slowly_stays_connected(client: FakeHttpClient) -> None:
