@@ -2,18 +2,28 @@
 `tests/cluster/test_rolling_restart.py`.
 """
 
+from clustrio.node.planner.rules.model import Plan, PlanState
 from clustrio.node.replication.readiness import ReadinessInputs, not_ready_reason
 from clustrio.node.replication.replica import LinkState
 
 
 def test_only_primaries_are_ready_while_another_shard_is_missing_replica() -> None:
-    primary = ReadinessInputs(is_stopping=False, is_loading=False, link_state=None)
-    replica = primary._replace(link_state=LinkState.CONNECTED)
-    spare = primary._replace(is_idle_spare=True, has_slots=False)
-    nodes = primary, replica, spare
-    assert [not_ready_reason(node) for node in nodes] == [None] * 3
-    reasons = [not_ready_reason(node._replace(is_shard_missing_replica=True)) for node in nodes]
-    assert [reason is None for reason in reasons] == [True, False, False]
+    def readiness(plan: Plan) -> list[bool]:
+        return [
+            plan.not_ready_reason(name, is_replica=name == "replica") is None
+            for name in ("primary", "replica", "spare")
+        ]
+
+    plan = Plan(PlanState.WAITING, "", idle_spare_ids=frozenset({"spare"}))
+    assert readiness(plan) == [True, True, True]
+    assert readiness(plan._replace(is_missing_replica=True)) == [True, False, False]
+    assert readiness(plan._replace(is_degraded=True)) == [True, True, False]
+
+
+def test_idle_spare_is_ready_without_slots_unless_the_plan_objects() -> None:
+    spare = ReadinessInputs(False, False, None, has_slots=False, is_idle_spare=True)
+    assert not_ready_reason(spare) is None
+    assert not_ready_reason(spare._replace(plan_not_ready_reason="wait")) == "wait"
 
 
 def test_replica_is_only_ready_once_it_is_connected_and_in_sync() -> None:
