@@ -87,15 +87,9 @@ PRETTIER := npx --yes --prefer-offline prettier@3.10.3 --log-level warn \
 COVERAGE := $(BIN)/python -m coverage
 PYTEST := $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal
 COLLECT := CLUSTRIO_PURE=1 $(BIN)/python -m pytest --collect-only --quiet
-# Other servers and processes don't compress, so tests that mainly run them are left out, as is the
-# long test of expired keys.
-PYTEST_COMPRESSED := $(BIN)/python -m pytest -n 2 --dist worksteal --compress-values \
-	-m 'not redis_model and not redis_server' --ignore-glob '*/test_core_selection.py' \
-	--ignore-glob '*/test_twin_replies.py' --ignore-glob '*/test_expired_keys.py' \
-	tests/fuzz/test_snapshots.py tests/node/persistence/test_snapshot.py
 
 .DEFAULT_GOAL := help
-.PHONY: help install core compile up test test-all test-servers test-slow test-compressed test-pure
+.PHONY: help install core compile up test test-all test-servers test-slow test-pure
 .PHONY: test-sanitized test-portable test-nightly test-shuffled test-langchain test-kubernetes
 .PHONY: test-upgrade test-windows mutants soak coverage check format bench instructions docs lock
 .PHONY: playwright check-platforms test-setups test-versions test-oldest test-newest collect release clean
@@ -209,11 +203,6 @@ test-servers: install ## install the newest Redis and Valkey for the tests; need
 test-slow: install playwright ## run the tests that are marked slow, but not nightly
 	$(PYTEST) -m 'slow and not nightly' $(TESTS) $(PYTEST_ARGUMENTS)
 
-test-compressed: install ## run the tests of the core and the commands with every value compressed
-	$(PYTEST_COMPRESSED) --snapshots 10 tests/node/core tests/node/commands
-	CLUSTRIO_PURE=1 $(PYTEST_COMPRESSED) --snapshots 4 tests/node/core/test_compression.py \
-		$(patsubst %,tests/node/commands/test_%.py,hashes sort strings)
-
 test-pure: install ## run the command tests on the pure-Python core
 	CLUSTRIO_PURE=1 $(PYTEST) -m 'not slow' tests/node/commands
 
@@ -226,7 +215,7 @@ test-portable: install ## test the code that macOS and Windows use in place of L
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'slow and not nightly' \
 		$(addprefix tests/,tools/local/test_run.py platforms server/test_persistence.py test_smoke.py)
 
-test-nightly: check-platforms test-compressed test-portable test-versions
+test-nightly: check-platforms test-portable test-versions
 test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the expensive tests; takes hours
 
 test-shuffled: install playwright ## run all tests with a new seed for their order

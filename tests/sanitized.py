@@ -34,15 +34,6 @@ _DEFAULT_TESTS: Final = (
     # These start many interpreters, but don't exercise the core.
     "--ignore=tests/node/core/test_core_selection.py", "--ignore=tests/security/test_tools.py",
 )  # fmt: skip
-#: These then run again with every value compressed.
-_COMPRESSED_TESTS: Final = (
-    "tests/node/core/test_twin_loop.py",
-    "tests/node/core/test_twin_store.py",
-    "tests/node/core/test_snapshots.py",
-    "tests/node/commands/test_sort.py",
-    "tests/fuzz/test_core.py",
-    "--compress-values",
-)
 _PYTEST_ARGS: Final = ("-m", "pytest", "-n", "2", "--dist", "worksteal")
 _SANITIZER_FLAGS: Final = "-fsanitize=address,undefined"
 #: Python runs this module whenever it starts.
@@ -137,8 +128,6 @@ def main() -> int:
         # Only the arguments that name tests are paths.
         paths = () if any(map(os.path.exists, sys.argv[1:])) else _DEFAULT_TESTS
         code = run(*_PYTEST_ARGS, *sys.argv[1:], *paths)
-        if paths:
-            code |= run(*_PYTEST_ARGS, *sys.argv[1:], *_COMPRESSED_TESTS)
         report = _take_reports(directory)
         print(report)
         return int(code != 0 or bool(report))

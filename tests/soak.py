@@ -48,8 +48,6 @@ JOBS: Final[Mapping[str, str]] = {
     "broken input": f"{_PYTEST} --fuzz-inputs 20000 --snapshots 1000 tests/fuzz",
     "comparison with redis-server": f"{_PYTEST} --differential-steps 40000 tests/differential",
     "memory safety of the core": "-m clustrio.tests.sanitized --seed {seed} --fuzz-inputs 20000",
-    "capacity with compression": f"{_PYTEST} --compressed-kilobytes 2048 --timeout 3600 "
-    "tests/node/memory/test_compression_capacity.py",
     "the compiled wheel": f"{_PYTEST} -n 0 tests/test_wheel.py",
     "generated values": f"{_PYTEST} --key-requests 150 tests/slots tests/gossip tests/node",
 }

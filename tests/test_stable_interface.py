@@ -28,7 +28,7 @@ To accept the change, run: python -m clustrio.tools.dev.gen.stability
 #: Written independently of the table of features, in order to catch the names that it misses.
 _NON_CORE_PATTERN = re.compile(
     r"""(?<![a-z])(
-        backup|browse|cache|capacity|chart|compress|durab|events|export|extension|http|import|join
+        backup|browse|cache|capacity|chart|durab|events|export|extension|http|import|join
         |lease|metric|miss-ratio|outbox|page|proxy|redis-faults|relay|reload|restore|retire
         |search-partial|sentinel|set-aside|shape|sim|source|throttle
     )""",

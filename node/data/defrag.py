@@ -38,7 +38,6 @@ class Defrag:
 
     def __init__(self, keyspace: Keyspace, chores: Chores, timer: Callable[[], int]) -> None:
         self._keyspace = keyspace
-        self._loading_keyspace: Keyspace | None = None
         self._clock = keyspace.clock
         self._timer = timer
         self._round_generator: Iterator[None] | None = None
@@ -63,10 +62,6 @@ class Defrag:
     def count_all_pages_as_own(self) -> None:
         """Count all pages toward this node's limit, as it's the only node in the process."""
         self._is_only_node_in_process = True
-
-    def set_loading_keyspace(self, keyspace: Keyspace | None) -> None:
-        """Also move the data of a keyspace that is being loaded aside, or stop doing so."""
-        self._loading_keyspace = keyspace
 
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
@@ -160,10 +155,7 @@ class Defrag:
         while start := mark_pages_for_defrag(start, _MARK_BATCH_PAGES):
             yield
         self._marked_pages_at_last_pass = page_stats().marked_page_count
-        aside = (
-            () if self._loading_keyspace is None else self._loading_keyspace.existing_databases()
-        )
-        for database in (*self._keyspace.existing_databases(), *aside):
+        for database in self._keyspace.existing_databases():
             while self._move_batch(database):
                 yield
         self._last_pass_ended_ms = self._clock.monotonic_ms

@@ -48,7 +48,6 @@ FACTORS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "persistence": {"volatile": "", "rdb": "save 3600 1", "aof": "appendonly yes"},
     "sync": {"diskless": "", "disk": "repl-diskless-sync no", "swap": "repl-diskless-load swapdb"},
-    "compression": {"raw": "", "compressed": "value-compression yes\nmaxmemory 8mb"},
     "threads": {"one_thread": "", "io_threads": "io-threads 3"},
     "kind": {
         "manual": "",

@@ -124,11 +124,6 @@ class Scenario:
             self._admin("shape", addresses[0], "--wait").assert_exit_code()
         else:
             self._admin("create", *addresses, "--replicas", 1, "--yes").assert_exit_code()
-        if self._settings["compression"] == "compressed":
-            primary, _ = self._shard()
-            for _ in range(45):
-                self._write_batch(primary)
-            _eventually(lambda: int(primary.info("memory")["compression_values"]))
 
     def sync_empty_replica(self) -> None:
         primary, replica = self._shard()

@@ -21,7 +21,6 @@ from ..admin.load_samples import NodeInfoSample
 from ..admin.scanning import TopKeys
 from ..admin.screen import Json
 from ..observe.miss_ratio import combine_curves, parse_curve
-from .compression import actual_compression_saving
 from .names import escape_bytes
 from .nodes import Node, NodePool, as_text, run_on_each_node
 from .slow_commands import SlowLogReader, summarize_slow_logs
@@ -126,7 +125,6 @@ class ActivityMonitor:
             "hot": _hot_keys_summary(hot_keys, rates, stats_by_node.values()),
             "slow": slow_commands.as_json(),
             "misses": _miss_ratio_summary(samples, rates.evictions if rates_by_node else None),
-            "compression": actual_compression_saving(samples),
             "plan": plan,
             "notes": notes,
         }

@@ -36,7 +36,6 @@ from ..common.web import (
     static_file_response,
 )
 from ..observe.plans import format_shape
-from .compression import CompressionEstimate
 from .keys import search_keys
 from .names import unescape_bytes
 from .values import read_key
@@ -46,14 +45,6 @@ from .view import NODE_TIMEOUT_S, DataView
 _RATE_SAMPLE_INTERVAL_S: Final = 0.6
 #: Key names are truncated to this length in the overview, but not with --find or --json.
 _KEY_NAME_CHARS_MAX: Final = 100
-_MEMORY_CATEGORY_LABELS: Final = {
-    "saved": "saved",
-    "compressed": "compressed values",
-    "keys": "key names and overhead",
-    "too_short": "values under 64 bytes",
-    "incompressible": "incompressible values",
-    "not_inline": "large values and other types",
-}
 
 
 class BrowseServer(WebServer):
@@ -100,11 +91,6 @@ def make_parser() -> argparse.ArgumentParser:
     choice("--print", action="store_true", help="print the overview")
     choice("--show", metavar="KEY", help="print a key's metadata and the first part of its value")
     choice("--find", metavar="PATTERN", help='print keys that match a pattern, such as "user:*"')
-    choice(
-        "--compression",
-        action="store_true",
-        help="print how much memory value-compression saves, or estimate it from 3 MB of values",
-    )
     add_connection_options(parser)
     add_output_options(parser)
     parser.set_defaults(connect_timeout=NODE_TIMEOUT_S)
@@ -137,9 +123,6 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         if options.find is not None:
             found = search_keys(view.nodes, options.find, None)
             lines = _search_lines(found)
-        elif options.compression:
-            found = _collect_compression_report(view, screen)
-            lines = _compression_lines(found)
         elif options.print or options.json:
             found = _collect_overview(view, screen)
             lines = _overview_lines(found)
@@ -178,47 +161,6 @@ def _collect_overview(view: DataView, screen: CommandOutput) -> dict[str, Json]:
     screen.show_waiting_status("")
     notes: Any = [memory["notes"], activity["notes"]]
     return {**activity, "memory": memory, "notes": list(dict.fromkeys(notes[0] + notes[1]))}
-
-
-def _collect_compression_report(view: DataView, screen: CommandOutput) -> dict[str, Json]:
-    """Return the actual saving, and an estimate unless values are already compressed."""
-    activity: Any = view.activity.current_activity()
-    actual = activity["compression"]
-    if actual and actual["values"]:
-        return {"actual": actual, "estimate": None, "notes": activity["notes"]}
-    estimate = CompressionEstimate(view.sample)
-    while (found := estimate.continue_estimate(1))["is_growing"]:
-        screen.show_waiting_status(f"{found['read_keys']} values read")
-    screen.show_waiting_status("")
-    return {"actual": actual, "estimate": found, "notes": found["notes"]}
-
-
-def _format_compression_saving(actual: Mapping[str, Any]) -> str:
-    return (
-        f"compression: saves {format_size(actual['saved_bytes'])} in "
-        f"{format_count(actual['values'], 'value')}; the same memory holds {actual['ratio']:.1f} "
-        "times as many keys"
-    )
-
-
-def _compression_lines(found: Mapping[str, Any]) -> Iterator[str]:
-    if (estimate := found["estimate"]) is None:
-        yield _format_compression_saving(found["actual"])
-    else:
-        plain_bytes = estimate["plain_bytes"]
-        yield (
-            f"compression: would fit {estimate['ratio']:.1f} times as many keys, "
-            f"estimated from {format_count(estimate['read_keys'], 'value')}"
-        )
-        if found["actual"] is None:
-            yield f"{format_size(estimate['current_bytes']):>15}  on this server"
-        yield f"{format_size(plain_bytes):>15}  in Clustrio without compression"
-        yield f"{format_size(estimate['compressed_bytes']):>15}  in Clustrio with compression"
-        for name, part_bytes in estimate["parts"].items():
-            if part_bytes:
-                label = _MEMORY_CATEGORY_LABELS[name]
-                yield f"{part_bytes / plain_bytes:>6.0%} {format_size(part_bytes):>8}  {label}"
-    yield from found["notes"]
 
 
 def _search_lines(found: Mapping[str, Any]) -> Iterator[str]:
@@ -261,8 +203,6 @@ def _overview_lines(found: Mapping[str, Any]) -> Iterator[str]:
     for multiple, ratio in misses["curve"] or ():
         mark = "  now" if multiple == 1 else ""
         yield f"{ratio:>6.1%} {format_size(multiple * misses['curve_bytes']):>8}{mark}"
-    if found["compression"] and found["compression"]["values"]:
-        yield _format_compression_saving(found["compression"])
     if plan := found["plan"]:
         yield f"shape: {format_shape(plan)}; {plan['state']}: {plan['reason']}"
         yield from (f"  warning: {text}" for text in plan["warnings"])

@@ -17,7 +17,6 @@ from ..admin.failures import AdminError
 from ..admin.screen import Json
 from ..common.web import json_response
 from .activity import ActivityMonitor
-from .compression import CompressionEstimate
 from .console import Console, ReadOnlyViewError, commands_for_autocomplete
 from .deletion import PatternDeletion
 from .keys import search_keys
@@ -63,7 +62,6 @@ class DataView:
         self._console = Console(nodes, self._are_writes_allowed)
         #: The most recent preview of a deletion.
         self._deletion: PatternDeletion | None = None
-        self._estimate: CompressionEstimate | None = None
 
     def close(self) -> None:
         self.nodes.close()
@@ -102,12 +100,6 @@ class DataView:
                 return self.sample.overview(
                     _SAMPLING_TIME_PER_REQUEST_S, self.activity.hot_or_slow_keys
                 )
-            case "compression", _:
-                estimate = self._estimate
-                if estimate is None or body.get("again"):
-                    estimate = CompressionEstimate(self.sample)
-                    self._estimate = estimate
-                return estimate.continue_estimate(_SAMPLING_TIME_PER_REQUEST_S)
             case "pattern", {"pattern": str(pattern)}:
                 return self.sample.pattern_details(pattern)
             case "related", {"key": str(key)}:

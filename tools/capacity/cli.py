@@ -30,14 +30,7 @@ from .model import (
     Sizing,
     compute_sizing,
 )
-from .units import (
-    format_duration,
-    parse_bandwidth,
-    parse_bytes,
-    parse_count,
-    parse_percentage,
-    parse_ratio,
-)
+from .units import format_duration, parse_bandwidth, parse_bytes, parse_count, parse_percentage
 
 
 def _argparse_type(parse: Callable[[str], Any]) -> Callable[[str], Any]:
@@ -93,14 +86,6 @@ def make_parser() -> argparse.ArgumentParser:
         default=1.0,
         metavar="SHARE",
         help="percentage of keys with a TTL (default: 100%%)",
-    )
-    add(
-        "--compression",
-        type=_argparse_type(parse_ratio),
-        default=1.0,
-        metavar="RATIO",
-        help="with value-compression, how many times as many keys fit in memory, as estimated by "
-        "'clustrio browse --compression' (default: 1)",
     )
     add(
         "--reads", type=_argparse_type(parse_count), default=0, metavar="N", help="reads per second"
@@ -165,7 +150,6 @@ def main(arguments: Sequence[str]) -> int:
         expiring_share=options.expiring,
         reads_per_s=options.reads,
         writes_per_s=options.writes,
-        compression_ratio=options.compression,
     )
     machine = NodeMachine(options.memory, options.usable_memory, options.network)
     try:
@@ -206,13 +190,8 @@ def format_plan(plan: Sizing, costs: Costs) -> list[str]:
          f"{plan.bytes_per_key:,.0f} bytes per key"),
         ("slots per node", f"{plan.slots_per_node:,.0f}", ""),
     ]  # fmt: skip
-    is_compressed = plan.uncompressed_bytes_per_node > plan.data_bytes_per_node
-    if is_compressed:
-        text = "per node, in snapshots, full syncs and slot migrations"
-        rows.append(("uncompressed", format_size(plan.uncompressed_bytes_per_node), text))
     if plan.cpu_utilization:
         text = f"of one core; more than {MAX_UTILIZATION:.0%} increases latency"
-        text += "; excludes compression" if is_compressed else ""
         rows.append(("processor", f"{plan.cpu_utilization:.0%}", text))
     if plan.network_bytes_per_s:
         rows.append(("network", f"{format_size(plan.network_bytes_per_s)}/s", "per primary"))

@@ -63,8 +63,6 @@ class ExpectedLoad:
     expiring_share: float = 1.0
     reads_per_s: float = 0
     writes_per_s: float = 0
-    #: With `value-compression`, the same memory holds this many times as many keys.
-    compression_ratio: float = 1.0
 
 
 @frozen
@@ -89,11 +87,9 @@ class Sizing:
     bottleneck: str
     #: The number of primaries required for memory, CPU time and network.
     primaries_needed: Mapping[str, int]
-    #: The memory of a key and of a node's data, after compression.
+    #: The memory of a key and of a node's data.
     bytes_per_key: float
     data_bytes_per_node: float
-    #: The size of a node's data in snapshots and full syncs, which aren't compressed.
-    uncompressed_bytes_per_node: float
     #: The disk space that a node needs for its AOF once its share of the memory is full.
     disk_bytes_per_node: float
     #: The fraction of a machine's memory that one node uses.
@@ -131,8 +127,7 @@ def compute_sizing(
     payload = workload.key_name_bytes + workload.value_bytes
     overhead = costs.key_bytes + workload.expiring_share * costs.expiry_bytes
     per_key = payload * costs.payload_factor + overhead
-    uncompressed_bytes = workload.key_count * per_key
-    data_bytes = uncompressed_bytes / workload.compression_ratio
+    data_bytes = workload.key_count * per_key
     busy_us = workload.reads_per_s * costs.read_us + workload.writes_per_s * costs.write_us
     requests = workload.reads_per_s + workload.writes_per_s
     # Each write is also sent to the replicas.
@@ -160,7 +155,6 @@ def compute_sizing(
             "use larger machines"
         )
     per_node = data_bytes / primaries
-    copied_bytes = uncompressed_bytes / primaries
     fitting_nodes = min(
         usable_bytes / max(1, per_node + costs.empty_node_bytes),
         # After failovers, all nodes of a machine may be primaries.
@@ -168,7 +162,7 @@ def compute_sizing(
     )
     machines = _count_machines(primaries, 1 + replicas_per_primary, fitting_nodes)
     nodes_per_machine = math.ceil(primaries * (1 + replicas_per_primary) / machines)
-    disk_bytes = _AOF_DISK_SPACE_FACTOR * machine.memory_bytes * workload.compression_ratio
+    disk_bytes = _AOF_DISK_SPACE_FACTOR * machine.memory_bytes
     return Sizing(
         primaries=primaries,
         replicas=primaries * replicas_per_primary,
@@ -176,16 +170,15 @@ def compute_sizing(
         nodes_per_machine=nodes_per_machine,
         bottleneck=bottleneck,
         primaries_needed=needed,
-        bytes_per_key=per_key / workload.compression_ratio,
+        bytes_per_key=per_key,
         data_bytes_per_node=per_node,
-        uncompressed_bytes_per_node=copied_bytes,
         disk_bytes_per_node=disk_bytes / nodes_per_machine,
         memory_utilization=(per_node + costs.empty_node_bytes) / machine.memory_bytes,
         cpu_utilization=busy_us / 1e6 / primaries,
         network_bytes_per_s=traffic / primaries,
         slots_per_node=SLOT_COUNT / primaries,
-        full_sync_s=copied_bytes / min(costs.full_sync_bytes_per_s, machine.network_bytes_per_s),
-        rebalance_s=uncompressed_bytes
+        full_sync_s=per_node / min(costs.full_sync_bytes_per_s, machine.network_bytes_per_s),
+        rebalance_s=data_bytes
         / (primaries + 1)
         / min(costs.migration_bytes_per_s, machine.network_bytes_per_s),
     )

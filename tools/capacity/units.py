@@ -40,14 +40,6 @@ def parse_percentage(text: str) -> float:
     return fraction
 
 
-def parse_ratio(text: str) -> float:
-    """Parse a ratio such as `2.5`."""
-    found = _AMOUNT_PATTERN.fullmatch(text.strip())
-    if found is None or found[2] or float(found[1]) < 1:
-        raise ValueError(f"invalid ratio {text!r}; use a number of at least 1, such as 2.5")
-    return float(found[1])
-
-
 def format_duration(seconds: float) -> str:
     """Format a duration, such as `1.5 h`."""
     if seconds < 120:

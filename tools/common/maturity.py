@@ -96,7 +96,6 @@ FEATURES: Final[Mapping[Maturity, tuple[Feature, ...]]] = {
             "cache/eviction.md",
             ("directive miss-ratio-curve",),
         ),
-        Feature("value compression", "operate/compression.md", ("directive value-compression",)),
         Feature(
             "the live page",
             "develop/up.md#using-the-live-page",

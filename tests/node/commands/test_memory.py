@@ -7,7 +7,6 @@ from clustrio.node.core import TTL_OVERHEAD_BYTES
 from ...support.memory_node import MemoryNode, info
 
 
-@pytest.mark.uncompressed
 def test_memory_usage_grows_with_value_size_and_ttl(node: MemoryNode) -> None:
     node.call("SET", "a", "x")
     small = node.call("MEMORY", "USAGE", "a")

@@ -50,7 +50,6 @@ def _run(client: MemoryClient, requests: str, calls: list[str]) -> bytes:
         sys.setprofile(previous)
 
 
-@pytest.mark.uncompressed
 @pytest.mark.parametrize(
     ("pop", "push"),
     [
@@ -108,7 +107,6 @@ def _aof_commands(aof: AofBuffer) -> str:
 
 
 @pytest.mark.posix
-@pytest.mark.uncompressed
 def test_writes_of_scripts_transactions_and_woken_clients_are_propagated_together(
     node: MemoryNode,
 ) -> None:

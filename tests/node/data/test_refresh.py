@@ -4,8 +4,6 @@ import pytest
 
 from ...support.memory_node import MemoryNode
 
-pytestmark = pytest.mark.uncompressed
-
 _KEY_COUNT = 10_000
 
 

@@ -9,7 +9,6 @@ import pytest
 import trio
 import trio.testing
 
-from clustrio.node.data.compression import Compression
 from clustrio.node.data.digest import data_digest
 from clustrio.node.formats.aof_reader import parse_command_at
 from clustrio.node.formats.rdb import RdbLayout, RdbMetadata
@@ -365,20 +364,3 @@ def test_large_command_is_applied_once_after_waiting_for_snapshot(replica: Repli
     applier.apply_remaining_input()
     assert replica.node.call("LLEN", "large") == 3001
     assert replication.offset == replication.lineage.last_write_offset == start + len(stream)
-
-
-@pytest.mark.parametrize(("is_member", "expected_ms"), [(False, 400), (True, 100)])
-def test_compression_delays_durable_replica_only_by_fraction_of_timeout(
-    replica: ReplicaWithLink, monkeypatch: pytest.MonkeyPatch, is_member: bool, expected_ms: int
-) -> None:
-    applier = StreamApplier(replica.plane, replica.session)
-    size_bytes = 32 * 1024
-    applier.apply(encode_command([b"SET", b"a", bytes(2000)]))
-    replica.node.call("CONFIG", "SET", "maxmemory", 1000, "cluster-node-timeout", 800)
-    assert applier.compression_pause_ms(size_bytes) == 0
-    monkeypatch.setattr(Compression, "is_behind", True)
-    monkeypatch.setattr(type(replica.machine.replication), "is_durable_member", is_member)
-    assert sum(applier.compression_pause_ms(size_bytes) for _ in range(20)) == expected_ms
-    # After a short read, the member has caught up.
-    applier.compression_pause_ms(100)
-    assert applier.compression_pause_ms(size_bytes) > 0

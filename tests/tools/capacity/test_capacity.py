@@ -86,36 +86,6 @@ def test_capacity_plan_counts_ttl_memory_and_replication_traffic() -> None:
     assert replicated.network_bytes_per_s > plan.network_bytes_per_s
 
 
-def test_capacity_plan_compression_saves_memory_but_not_disk_or_network() -> None:
-    plain, compressed = (
-        compute_sizing(ExpectedLoad(120 * GB // 200, 50, 50, 0, 9, 9, ratio), MACHINE, 1, COSTS)
-        for ratio in (1, 3)
-    )
-    assert (plain.primaries, compressed.primaries) == (12, 4)
-    assert compressed.memory_utilization == pytest.approx(plain.memory_utilization)
-    assert plain.uncompressed_bytes_per_node == plain.data_bytes_per_node
-    assert plain.disk_bytes_per_node == 3 * MACHINE.memory_bytes
-    # Each node has three times as many keys.
-    for name in ("uncompressed_bytes_per_node", "disk_bytes_per_node", "full_sync_s"):
-        assert getattr(compressed, name) == pytest.approx(3 * getattr(plain, name))
-    assert compressed.network_bytes_per_s == pytest.approx(3 * plain.network_bytes_per_s)
-    assert compressed.rebalance_s * 5 == pytest.approx(plain.rebalance_s * 13)
-
-
-def test_plan_compression_option_is_applied_and_validated(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    assert main(["--keys", "1G"]) == 0
-    assert "uncompressed" not in capsys.readouterr().out
-    assert main(["--keys", "1G", "--compression", "2.5"]) == 0
-    out = capsys.readouterr().out
-    assert "uncompressed" in out
-    assert "disk per node   480" in out
-    for wrong in ("0.5", "nan", "inf", "much"):
-        assert main(["--keys", "1G", "--compression", wrong]) == 2
-        assert "at least 1, such as 2.5" in capsys.readouterr().err
-
-
 def test_plan_rejects_impossible_sizes_and_invalid_counts(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

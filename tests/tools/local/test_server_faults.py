@@ -138,22 +138,6 @@ def test_server_reset_and_close_remove_injected_fault(fault: str) -> None:
     assert not [name for name in names if name.startswith("clustrio")]
 
 
-@pytest.mark.slow
-def test_killed_server_stops_its_compression_training_thread() -> None:
-    before = {*threading.enumerate()}
-
-    def training_threads() -> list[threading.Thread]:
-        return [each for each in {*threading.enumerate()} - before if each.name == "compression"]
-
-    with Server() as server:
-        client = long_timeout_client(server)
-        client.mset({str(number): bytes(1000) for number in range(3000)})
-        client.config_set("maxmemory", "5mb", "value-compression", "yes")
-        wait_for(training_threads)
-        server.kill()
-        wait_for(lambda: not training_threads())
-
-
 def test_clock_that_is_advanced_during_a_pause_moves_on_resume(server: Server) -> None:
     client = long_timeout_client(server)
     client.set("code", 1, ex=3600)

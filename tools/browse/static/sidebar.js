@@ -1,7 +1,6 @@
-// The sidebar: hot keys, slow commands, the miss ratio curve and compression.
+// The sidebar: hot keys, slow commands and the miss ratio curve.
 
 import { isCluster, latest, nodeBadge, nodeName, shardColorClass } from './api.js';
-import { showCompression } from './compression.js';
 import {
   $,
   h,
@@ -296,5 +295,4 @@ export function showSidebar() {
   showHotKeys(latest.activity.hot);
   showSlowCommands(latest.activity.slow);
   showMissRatioCurve();
-  showCompression();
 }

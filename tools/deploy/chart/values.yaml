@@ -38,11 +38,6 @@ persistence:
   size: 2Gi
   storageClass: ""
 
-# With config.value-compression, the AOF is this many times as large as the data in memory, and
-# persistence.size must grow accordingly. The default is cautious. To estimate the ratio of your
-# data, run `clustrio browse --compression`.
-compressionRatio: 7
-
 # Resources for each node pod. maxmemory is derived from the memory limit. The memory request
 # defaults to the limit.
 resources:

@@ -4,7 +4,6 @@ Valkey source would.
 
 import pytest
 
-from clustrio.node.data.compression import Compression
 from clustrio.node.formats.rdb import RdbDialect
 from clustrio.node.migration.atomic.handover import Handovers
 from clustrio.node.migration.atomic.jobs import JobState, MigrationDirection
@@ -196,29 +195,3 @@ def test_export_to_valkey_converts_chunks_to_commands_that_recreate_keys() -> No
     assert stored_items(pair.b).keys() == expected
     assert pair.b.call("PTTL", migrating_key(1)) == 50_000
     assert pair.b.call("HPTTL", "{06S}hash", "FIELDS", 1, "f") == [50_000]
-
-
-@pytest.mark.parametrize("source", ["Clustrio", "Valkey"])
-def test_slot_import_throttles_source_while_compression_is_behind(
-    source: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    pair = MigrationPair()
-    value = "v" * 40_000
-    request: tuple[CommandArg, ...]
-    if source == "Valkey":
-        start_valkey_import(pair)
-        request = ("SET", migrating_key(0), value)
-        replies = []
-    else:
-        pair.begin()
-        request = ("CLUSTER", "SYNCSLOTS", "KEYS", migrating_key(0), "=", value)
-        replies = ["OK"]
-    assert pair.link.send(request) == replies
-    monkeypatch.setattr(Compression, "is_behind", True)
-    assert pair.link.send(request) == []
-    waits = [pair.link.session.current_wait]
-    pair.b.advance(100)
-    pair.b.tick()
-    waits.append(pair.link.session.current_wait)
-    assert [each is not None for each in waits] == [True, False]
-    assert import_state(pair) is JobState.RECEIVING

@@ -78,7 +78,7 @@ def test_truncated_or_misplaced_value_has_no_version() -> None:
 
 
 def _violations(memory_mb: Callable[[int], float], lost_count: int = 0) -> list[str]:
-    totals = {"duration_min": 120, "compressed_values": 1}
+    totals = {"duration_min": 120}
     samples = [Sample("ordinary", totals), Sample("durable", totals)]
     samples.append(Sample("durable", {"lost_outside_windows": lost_count}))
     samples += [Sample("durable", {"long_lived_memory_mb": memory_mb(m)}) for m in range(120)]

@@ -20,17 +20,6 @@
 {{- fail (printf "persistence.size (%s) must be at least three times resources.limits.memory (%s), or rewriting the AOF would fill the volume: the Kubernetes guide explains how to enlarge volumes" $values.persistence.size $memory) }}
 {{- end }}
 
-{{- range $name, $value := $values.config }}
-{{- if and $values.persistence.enabled (eq (lower $name) "value-compression") (regexMatch "(?i)yes|true" (toString $value)) }}
-{{- /* `helm upgrade --reuse-values` doesn't apply defaults that are newer than the release. */}}
-{{- $ratio := $values.compressionRatio | default 7 }}
-{{- $neededBytes := mulf 3 $memoryBytes $ratio }}
-{{- if lt (include "clustrio.quantityToBytes" $values.persistence.size | float64) $neededBytes }}
-{{- fail (printf "persistence.size (%s) must be at least %dMi, which is three times resources.limits.memory (%s) times compressionRatio (%v), because value-compression doesn't shrink the AOF: enlarge the volumes as the Kubernetes guide explains, or set compressionRatio to the ratio of your data" $values.persistence.size (divf $neededBytes 1048576 | ceil | int64) $memory $ratio) }}
-{{- end }}
-{{- end }}
-{{- end }}
-
 {{- if and $values.durable (not $values.persistence.enabled) }}
 {{- fail "durable needs persistence.enabled: durable shards store their writes on disk" }}
 {{- end }}

@@ -5,7 +5,6 @@ its resource usage per round, and one with its totals.
 """
 
 import shutil
-import statistics
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -53,7 +52,6 @@ _ACTIVITY_LABELS: Final = {
     "retried_admin_commands": "Manual failovers and migrations that were retried",
     "moved_slots": "Slots moved",
     "aof_rewrites": "AOF rewrites",
-    "compression_compressions": "Compressions of a value",
     "lost_in_windows": "Writes lost inside a documented window",
 }
 #: These counts must be 0.
@@ -167,8 +165,6 @@ def find_violations(samples: Sequence[Sample]) -> Iterator[str]:
         for metric, label in _PROBLEM_LABELS.items():
             if total := sum(_series(samples, cluster, metric)):
                 yield f"{cluster} cluster: {label}: {total}"
-        if not statistics.median(_series(samples, cluster, "compressed_values") or [0]):
-            yield f"{cluster} cluster: no values were compressed for most of the run"
         if sum(_series(samples, cluster, "duration_min")) < _LEVEL_OFF_MINUTES_MIN:
             continue
         for resource in _RESOURCES:
@@ -263,7 +259,7 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
 
 ENDURANCE: Final = Section(
     "endurance",
-    "a soak test with load, faults, resharding and compression",
+    "a soak test with load, faults and resharding",
     122,
     _cases,
     _publish,

@@ -43,14 +43,12 @@ DURABLE: Final = "durable"
 ORDINARY: Final = "ordinary"
 _SEED: Final = 1
 #: In each shard, the keys of `Load` take about 8 MB, and those of the load generator 32 MB.
-#: Compression starts at half of `maxmemory`.
 _KEYS_PER_SHARD: Final = 1500
 _GENERATOR_KEYS_PER_SHARD: Final = 30_000
 #: More than 1,000 of these should succeed on average, despite the faults.
 _GENERATOR_WRITES_PER_S: Final = 1200
 _OPTIONS: Final = {
     "maxmemory": "64mb",
-    "value-compression": "yes",
     "auto-aof-rewrite-min-size": "1mb",
 }
 #: Leaks only show in long-lived processes, so this many of the initial primaries are never killed.
@@ -64,7 +62,7 @@ _POLL_PAUSE_S: Final = 0.15
 _ADMIN_ATTEMPTS: Final = 3
 _FAILOVER_ATTEMPT_TIMEOUT_S: Final = 20.0
 #: The INFO fields that are added up over all processes.
-_INFO_COUNTERS: Final = ("failed_assertions", "aof_rewrites", "compression_compressions")
+_INFO_COUNTERS: Final = ("failed_assertions", "aof_rewrites")
 _MB: Final = 2**20
 
 
@@ -183,7 +181,6 @@ class SoakedCluster:
             infos = [node.info("everything") for node in nodes]
             metrics = {
                 "longest_uptime_s": max(int(info["uptime_in_seconds"]) for info in infos),
-                "compressed_values": sum(int(info["compression_values"]) for info in infos),
             }
             for name in usages[0]:
                 values = [usage[name] for usage in usages]

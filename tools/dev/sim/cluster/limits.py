@@ -5,19 +5,14 @@ The changes last until the process exits, so only use this inside
 """
 
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from clustrio.gossip.membership.members import forget_node
 from clustrio.node.cluster import trimming
-from clustrio.node.core import Codec
-from clustrio.node.core.store.dictionaries import train
-from clustrio.node.data.keyspace import Keyspace
 from clustrio.node.migration.atomic import exports, large_values
 from clustrio.node.runtime.migration import slot_copy
 from clustrio.node.runtime.replication import primary_stream
 
-from .checks.stored_writes import token_for_write
-from .clients import SimCoroutine
 from .cluster import Cluster
 
 #: For each limit, the small values that it can have instead of its default.
@@ -30,7 +25,6 @@ _SHRUNKEN_LIMIT_CHOICES: Final = (
     (trimming, "_KEYS_PER_UNLINK_MAX", (1,)),
     (primary_stream, "_READ_BYTES", (1024,)),
 )
-_COMPRESSED_BYTES_PER_PASS: Final = 1 << 16
 
 
 def vary_limits(cluster: Cluster) -> None:
@@ -46,30 +40,3 @@ def vary_limits(cluster: Cluster) -> None:
 def set_ban(seconds: int) -> None:
     """Set how long a forgotten node is banned, because simulating a minute is expensive."""
     forget_node.__kwdefaults__ = {"ban_ms": 1000 * seconds}
-
-
-def compress_all_values(cluster: Cluster) -> None:
-    """Make the nodes compress every value, which they would otherwise only do when nearly full."""
-    codec = Codec(lambda: 0)
-    samples = [b"".join(map(token_for_write, range(first, first + 40))) for first in range(200)]
-    if not codec.set_dictionary(train(samples) or b""):
-        raise RuntimeError("failed to train a dictionary for the simulated values")
-    codec.compresses_everything = True
-    codec.decompress_below_used_bytes = 1 << 62
-    initialize = Keyspace.__init__
-
-    def initialize_with_codec(keyspace: Keyspace, *arguments: Any, **options: Any) -> None:
-        initialize(keyspace, *arguments, **options)
-        keyspace.use_codec(codec)
-
-    def compress_regularly() -> SimCoroutine[None]:
-        while True:
-            yield 0.3
-            for node in cluster.nodes:
-                if node.is_up and node.is_loaded:
-                    with node.in_process_context() as machine:
-                        database = machine.keyspace.database(0)
-                        database.compress_some(0, _COMPRESSED_BYTES_PER_PASS, False)
-
-    Keyspace.__init__ = initialize_with_codec  # type: ignore[method-assign,assignment]
-    cluster.spawn(compress_regularly())

@@ -102,8 +102,6 @@ class Run(Cluster):
         self.outcome = RunOutcome(seed)
         if not settings.uses_defaults:
             limits.vary_limits(self)
-        if settings.compresses_values:
-            limits.compress_all_values(self)
 
     def on_step(self, process: Process) -> None:
         node = process.host
