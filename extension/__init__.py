@@ -48,7 +48,6 @@ from ..node.extensions.running import budget
 from ..node.extensions.watching import Change, watches
 from ..node.extensions.work import call_all_shards, pause, run_in_thread
 from ..node.resp.encoder import RawReply, SetReply, Status
-from ..node.sources.declaring import source
 from ..node.values.numbers import parse_integer
 
 __all__ = [
@@ -89,7 +88,6 @@ __all__ = [
     "scratch",
     "scratch_limit_bytes",
     "set_metadata",
-    "source",
     "unchanged",
     "update_memory_usage",
     "watches",

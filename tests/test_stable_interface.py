@@ -30,13 +30,13 @@ _NON_CORE_PATTERN = re.compile(
     r"""(?<![a-z])(
         backup|browse|cache|capacity|chart|durab|events|export|extension|http|import|join
         |lease|metric|miss-ratio|outbox|page|proxy|redis-faults|relay|reload|restore|retire
-        |search-partial|sentinel|set-aside|shape|sim|source|throttle
+        |search-partial|sentinel|set-aside|shape|sim|throttle
     )""",
     re.IGNORECASE | re.VERBOSE,
 )
 #: Core names that share a word with a Beta or experimental feature.
 _CORE_NAMESAKE_PATTERN = re.compile(
-    r"^shell throttle|--(cluster-)?simulate|\[\]\.(source|importing)|share-keyspace-events"
+    r"^shell throttle|--(cluster-)?simulate|\[\]\.importing|share-keyspace-events"
 )
 
 

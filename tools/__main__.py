@@ -76,7 +76,6 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "page": Subcommand(".up.page.cli", "open the live page of the local cluster"),
         "browse": Subcommand(".browse.cli", "explore keys, memory usage and slow commands"),
         "events": Subcommand(".up.control.cli", "stream cluster events as JSON", ("events",)),
-        "cache": Subcommand(".admin.cache_cli", "compare cached keys with the source database"),
     },
     "Plan and test": {
         "chaos": Subcommand(".chaos.cli", "inject faults into a cluster and check for data loss"),

@@ -3,7 +3,7 @@
 from ...slots.keyspec import keynum_spec
 from ..core import parse_numkeys
 from ..dispatch.gate import Gate
-from ..dispatch.registry import RUNS_SCRIPT_TRAITS, command_group, since
+from ..dispatch.registry import Trait, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError, as_c_string, subcommand_syntax_error
 from ..memory.eviction import Eviction
@@ -60,7 +60,7 @@ def _run_fcall(
     _FCALL_FLAGS + " may_replicate",
     (keynum_spec(2, "RW", "ACCESS", "UPDATE"),),
     variant=command_with_declared_flags,
-    traits=RUNS_SCRIPT_TRAITS,
+    traits=(Trait.RUNS_NESTED_COMMANDS,),
 )
 @since("7.0.0", _FCALL_COMPLEXITY)
 def fcall(
@@ -75,7 +75,7 @@ def fcall(
     _FCALL_FLAGS + " readonly",
     (keynum_spec(2, "RO", "ACCESS"),),
     variant=command_with_declared_flags,
-    traits=RUNS_SCRIPT_TRAITS,
+    traits=(Trait.RUNS_NESTED_COMMANDS,),
 )
 @since("7.0.0", _FCALL_COMPLEXITY)
 def fcall_ro(

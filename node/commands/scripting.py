@@ -6,7 +6,7 @@ from ...slots.keyspec import keynum_spec
 from ..core import EvalCommand
 from ..dispatch.gate import Gate
 from ..dispatch.parts import HandlerFactoryUsingParts, NodeParts
-from ..dispatch.registry import RUNS_SCRIPT_TRAITS, command_group, since
+from ..dispatch.registry import Trait, command_group, since
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..memory.eviction import Eviction
@@ -17,7 +17,7 @@ from .container_commands import declare_container_command
 
 command = command_group("scripting")
 _declare_eval_command = partial(
-    command, variant=command_with_declared_flags, traits=RUNS_SCRIPT_TRAITS
+    command, variant=command_with_declared_flags, traits=(Trait.RUNS_NESTED_COMMANDS,)
 )
 
 _EVAL_FLAGS = "noscript skip_monitor stale no_mandatory_keys touches_arbitrary_keys"

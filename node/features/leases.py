@@ -12,9 +12,6 @@ clients wait. A lease ends early if:
 When a lease ends, its key is reported as touched, which wakes clients that are blocked on the key
 or tracking it. Expiration and eviction don't end a lease, because they don't make the loaded value
 stale.
-
-If a load yields no value, its outcome replaces the lease (see `cache_no_value_reason`), and is
-invalidated under the same conditions. Sources (`node/sources/`) report the outcome to clients.
 """
 
 from collections.abc import Callable, Collection
@@ -53,16 +50,8 @@ class Lease:
 
     #: Chosen by the client; unique for each lease.
     token: bytes
-    #: None if the node itself holds the lease, before a load starts and after it finishes.
-    holder: Session | None
+    holder: Session
     expire_at_ms: int
-    #: None while loading. After a load without a value, the error message, or an empty string if
-    #: the backing database has no value either.
-    no_value_reason: bytes | None = None
-
-
-def _ignore_lease_end(db_key: DbKey) -> None:
-    """The default for `on_lease_end`."""
 
 
 class Leases(ClientFeature):
@@ -79,28 +68,13 @@ class Leases(ClientFeature):
         #: How often each key was requested in the current interval.
         self._read_counts: dict[DbKey, int] = {}
         self._read_window_end_ms = 0
-        #: Called when a key no longer needs to be waited for. This may happen during a command.
-        self.on_lease_end: Callable[[DbKey], None] = _ignore_lease_end
         self._effects.on_delete_of_missing_key = self._on_delete_of_missing_key
         self._ticker = context.timers.add_ticker(
             "leases", self.on_tick, lambda: self._read_counts or self in self._effects.consumers
         )
 
-    def __len__(self) -> int:
-        """Return the number of leases, including those that record a failed load."""
-        return len(self._leases)
-
     def find(self, db_key: DbKey) -> Lease | None:
         """Return the active lease on a key, or None."""
-        lease = self._unexpired_lease(db_key)
-        return None if lease is None or lease.no_value_reason is not None else lease
-
-    def no_value_reason(self, db_key: DbKey) -> bytes | None:
-        """Return the outcome of the last load that yielded no value, unless it has expired."""
-        lease = self._unexpired_lease(db_key)
-        return None if lease is None else lease.no_value_reason
-
-    def _unexpired_lease(self, db_key: DbKey) -> Lease | None:
         lease = self._leases.get(db_key)
         return None if lease is None or lease.expire_at_ms <= self._clock.now_ms else lease
 
@@ -115,11 +89,8 @@ class Leases(ClientFeature):
             self._ticker.update()
         return count >= _HOT_KEY_MIN_READS_PER_WINDOW
 
-    def acquire(self, session: Session | None, db_key: DbKey, token: bytes, ttl_ms: int) -> bool:
-        """Acquire the lease; return False if another client holds it. This is idempotent.
-
-        If `session` is None, the node itself takes the lease.
-        """
+    def acquire(self, session: Session, db_key: DbKey, token: bytes, ttl_ms: int) -> bool:
+        """Acquire the lease; return False if another client holds it. This is idempotent."""
         if len(token) > _TOKEN_BYTES_MAX:
             raise CommandError(b"ERR a lease token can be at most %d bytes long" % _TOKEN_BYTES_MAX)
         lease = self.find(db_key)
@@ -127,7 +98,8 @@ class Leases(ClientFeature):
             if lease.token != token:
                 return False
             # The client may have reconnected, so transfer the lease to its new session.
-            self._set_holder(session, lease)
+            lease.holder = session
+            session.start_feature(self)
             return True
         if len(self._leases) >= _LEASES_MAX:
             raise CommandError(b"OOM too many values are being loaded")
@@ -136,20 +108,13 @@ class Leases(ClientFeature):
             self._ticker.update()
         if db_key not in self._leases:
             self._update_accounting(db_key[1], 1)
-        lease = Lease(token, None, self._clock.now_ms + ttl_ms)
-        self._leases[db_key] = lease
-        self._set_holder(session, lease)
+        self._leases[db_key] = Lease(token, session, self._clock.now_ms + ttl_ms)
+        session.start_feature(self)
         return True
-
-    def _set_holder(self, session: Session | None, lease: Lease) -> None:
-        lease.holder = session
-        if session is not None:
-            session.start_feature(self)
 
     def _drop(self, db_key: DbKey) -> None:
         del self._leases[db_key]
         self._update_accounting(db_key[1], -1)
-        self.on_lease_end(db_key)
 
     def _update_accounting(self, key: bytes, change: int) -> None:
         self._effects.adjust_key_watch_count(key, change)
@@ -169,19 +134,6 @@ class Leases(ClientFeature):
         if lease is None or lease.token != token:
             return False
         self._drop(db_key)
-        return True
-
-    def cache_no_value_reason(
-        self, db_key: DbKey, token: bytes, outcome: bytes, ttl_ms: int
-    ) -> bool:
-        """Cache the reason why there is no value; return False if the lease has ended."""
-        lease = self.find(db_key)
-        if lease is None or lease.token != token:
-            return False
-        lease.holder = None
-        lease.no_value_reason = outcome
-        lease.expire_at_ms = self._clock.now_ms + ttl_ms
-        self.on_lease_end(db_key)
         return True
 
     # --- invalidation -----------------------------------------------------------------------------

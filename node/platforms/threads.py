@@ -59,11 +59,7 @@ def is_main_thread() -> bool:
 
 
 def start(
-    function: Callable[[], object],
-    name: str,
-    *,
-    is_daemon: bool = True,
-    calls_application: bool = False,
+    function: Callable[[], object], name: str, *, calls_application: bool = False
 ) -> threading.Thread:
     """Call a function in a new thread. May raise NoThreadError.
 
@@ -78,7 +74,7 @@ def start(
         with nullcontext() if calls_application else hosting.standard_locale():
             function()
 
-    thread = threading.Thread(target=run, name=name, daemon=is_daemon, context=Context())
+    thread = threading.Thread(target=run, name=name, daemon=True, context=Context())
     # The debuggers of VS Code and PyCharm don't suspend a thread with this attribute. Also setting
     # `is_pydev_daemon_thread` would disable the thread's own breakpoints, as in an extension.
     vars(thread)["pydev_do_not_trace"] = True

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Final, Self
 
 import pytest
-import redis
 
 from clustrio import LocalCluster
 from clustrio.slots.hashing import key_slot
@@ -24,7 +23,6 @@ from clustrio.tools.local.bootstrap import finish_slot_migration, start_slot_mig
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_while_pending
 
-from ..support.servers import start_clustrio
 from ..support.waiting import GENEROUS_TIMEOUT_S
 
 pytestmark = pytest.mark.slow
@@ -67,11 +65,6 @@ client.connect().then(() => main({
 }));
 """
 #: A plain GET. Neither the program nor the client is aware of the backing database.
-IOREDIS_GET_SCRIPT: Final = """
-const Redis = require('ioredis');
-const client = new Redis(Number(process.argv[2]));
-client.get('row:7').then((value) => { console.log(value); return client.quit(); });
-"""
 NODEJS_STEPS_SCRIPT: Final = """
 const assert = require('assert');
 const readline = require('readline').createInterface({input: process.stdin});
@@ -327,19 +320,6 @@ def test_ioredis_loses_no_acknowledged_writes_in_durable_shard_failover(node_mod
         cluster.wait_for_failover(cluster.nodes[0].kill())
         script.resume()
         script.expect("DONE")
-
-
-@pytest.mark.nightly
-def test_ioredis_get_of_missing_key_is_filled_by_read_through_source(node_modules: Path) -> None:
-    path = node_modules / "get.js"
-    path.write_text(IOREDIS_GET_SCRIPT)
-    with start_clustrio() as server, redis.Redis(port=server.port) as worker:
-        worker.execute_command("SOURCE SERVE", "WAIT", 60_000, "BLOCK", 1, "row:*")
-        command = ("node", str(path), str(server.port))
-        with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=node_modules) as reader:
-            ((key, token),) = worker.execute_command("SOURCE SERVE", "row:*")
-            assert worker.execute_command("SOURCE FILL", key, token, 60_000, "Ann") == 1
-            assert reader.communicate(timeout=CLIENT_TIMEOUT_S)[0] == b"Ann\n"
 
 
 def read_example(page: Path, language: str) -> str:

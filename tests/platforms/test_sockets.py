@@ -97,22 +97,6 @@ def test_unusable_unix_socket_path_raises_error_with_reason(tmp_path: Path) -> N
         open_unix_listener(str(tmp_path / ("x" * 120)), 0, 1)
 
 
-@pytest.mark.slow
-async def test_child_process_inherits_passed_sockets() -> None:
-    script = (
-        "from clustrio.node.platforms import sockets\n"
-        "with sockets.receive_inherited_sockets()[0] as line: print(line.recv(5).decode())"
-    )
-    ours, theirs = sockets.open_pair()
-    with ours, theirs:
-        ours.send(b"hello")
-        child = await sockets.start_child_with_sockets([sys.executable, "-c", script], [theirs])
-        assert isinstance(child.stdout, trio.abc.ReceiveStream)
-        async with child.stdout as output:
-            assert b"".join([each async for each in output]).strip() == b"hello"
-        assert await child.wait() == 0
-
-
 async def test_send_all_does_not_use_trio_polling_on_windows() -> None:
     """Windows would give the events of the data plane's poll to trio's, and vice versa."""
     ours, theirs = (

@@ -68,7 +68,7 @@ def test_admin_commands_work_without_their_prefix(
         (["up"], "across three zones (experimental)"),
         (["cluster", "restore"], "the cluster wait (experimental)"),
         (["cluster", "restore"], "Beta: Names and defaults may change"),
-        (["cache", "verify"], "Experimental: The feature may change"),
+        (["events"], "Experimental: The feature may change"),
     ],
 )
 def test_help_labels_commands_and_options_that_are_not_core(

@@ -14,7 +14,7 @@ from typing import Final
 import anyio
 from attrs import define, field
 
-from ...node.sources.durations import Duration, duration_to_ms
+from ..common.durations import Duration, duration_to_ms
 from .cache import Cache
 from .errors import CacheError, LockLostError, LockTimeoutError
 

@@ -149,7 +149,6 @@ FEATURES: Final[Mapping[Maturity, tuple[Feature, ...]]] = {
             "operate/self-managing.md#keys-that-were-set-aside",
             ("directive cluster-set-aside",),
         ),
-        Feature("data sources", "cache/sources.md", ("command SOURCE", "shell cache")),
         Feature(
             "the cache's write-behind and outbox",
             "cache/changing.md#using-a-writer-or-an-outbox-table",

@@ -3,6 +3,7 @@
 from datetime import timedelta
 from typing import Final
 
+from ..common.durations import duration_to_ms
 from .errors import LocalServerError
 
 #: Keeps the server's clock within 64 bits, even in microseconds.
@@ -30,8 +31,6 @@ def _parse_duration_seconds(time: object) -> float:
         raise LocalServerError(
             f'{time!r} is not a duration: pass seconds, a timedelta or a string such as "1h30m"'
         )
-    from ...node.sources.durations import duration_to_ms
-
     try:
         return duration_to_ms(time) / 1000
     except ValueError as failure:

@@ -34,7 +34,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser = Parser(
         prog="clustrio logs",
         description="Print the log of one node of a local cluster, or the logs of all nodes in "
-        "chronological order. They include tracebacks from extensions and sources.",
+        "chronological order. They include tracebacks from extensions.",
     )
     add = parser.add_argument
     add("node", nargs="?", metavar="NODE", help="its number, HOST:PORT or ID; default: all")

@@ -1,1 +1,1 @@
-"""Load extensions, enforce their time limits, and run their slow work and sources."""
+"""Load extensions, enforce their time limits, and run their slow work."""

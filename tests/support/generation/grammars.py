@@ -50,7 +50,6 @@ _EXCLUDED_COMMANDS: Final = frozenset(
         "xcfgset",
         "evalsha",
         "evalsha_ro",
-        "source|serve",
         "script|exists",
     ]
 )

@@ -13,7 +13,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from clustrio import Cache
-from clustrio.node.sources.durations import Duration, duration_to_ms
 from clustrio.tools.cache.connections import tracking
 from clustrio.tools.cache.connections.tracking import KeyWatches, LocalCopies
 from clustrio.tools.cache.connections.urls import parse_url
@@ -32,6 +31,7 @@ from clustrio.tools.cache.storage.entries import (
 )
 from clustrio.tools.cache.storage.leases import NativeLeaseCommands, ScriptLeaseCommands
 from clustrio.tools.common import skipped_time
+from clustrio.tools.common.durations import Duration, duration_to_ms
 
 from .polling import identity
 

@@ -17,7 +17,6 @@ import pytest
 import redis
 
 from clustrio import Cache, LocalCluster, LocalServerError, PortInUseError, Server
-from clustrio.node.sources.declaring import SourceFunction
 from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local import background_gc
@@ -116,19 +115,6 @@ def test_embedded_server_loads_existing_rdb_only_on_first_start(
     for expected in (2, 3):
         with Server(directory) as adopting:
             assert adopting.client().incr("n") == expected
-
-
-def test_embedded_server_ignores_source_functions_declared_by_host_program(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    def load(id: int) -> str:
-        return "Ann"
-
-    declared = [SourceFunction(load, "user:{id}", ttl=1, absent_ttl=1, wait=1)]
-    for module in ("server", "extensions.source_process"):
-        monkeypatch.setattr(f"clustrio.node.runtime.{module}.DECLARED_SOURCES", declared)
-    with Server() as server:
-        assert server.client().get("user:1") is None
 
 
 def test_embedded_server_start_raises_on_corrupt_aof(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, NoReturn
 from attrs import fields_dict, frozen
 
 from ....node.cluster_client.channel import Command, Reply
-from ....node.sources.durations import duration_to_ms
+from ...common.durations import duration_to_ms
 from ..connections.servers import NonIdempotentCommand
 from ..errors import UnsupportedError
 from ..storage.cache_state import CacheState

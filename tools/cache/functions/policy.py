@@ -8,7 +8,7 @@ from typing import Any, Final, TypedDict
 from attrs import define, frozen
 
 from ....node.http.metrics import MetricsPage
-from ....node.sources.durations import Duration, duration_to_ms, make_ttl_ms_getter
+from ...common.durations import Duration, duration_to_ms, make_ttl_ms_getter
 from ..storage.outages import ExceptionFilter, exception_matcher, with_builtin_outages
 
 #: The Prometheus metrics, as (attribute of `Stats`, name, description).

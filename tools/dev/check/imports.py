@@ -46,7 +46,6 @@ _PATHS_BY_LAYER: Final = (
     ("node/formats",),
     ("node/dispatch",),
     ("node/cluster_client", "node/features", "node/memory", "node/scripting"),
-    ("node/sources",),
     ("node/persistence",),
     ("node/replication",),
     ("node/durable",),

@@ -44,10 +44,7 @@ _DOCUMENTED_MODULE_GLOBS: Final = (
     "tools/discovery/*.py",
     "extension/*.py",
     "node/*.py",
-    *(
-        f"node/{name}/**/*.py"
-        for name in ("core", "data", "extensions", "resp", "sources", "values")
-    ),
+    *(f"node/{name}/**/*.py" for name in ("core", "data", "extensions", "resp", "values")),
 )
 _DOCSTRING_PATTERN: Final = re.compile(r'""".*?"""', re.DOTALL)
 #: Matches "name: description" lines in a docstring.

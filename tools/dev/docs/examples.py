@@ -3,8 +3,7 @@
 * Each line is the example for its first command. ` ; ` separates commands.
 * Commands before ` | ` are setup. A line that ends with `|` is setup for the rest of its paragraph.
 * Commands go to node 1. The prefix `@2` selects another node, and `@other` another client.
-* The prefix `!` expects an error; any other error aborts the program. The prefix `&` leaves the
-  client blocked.
+* The prefix `!` expects an error; any other error aborts the program.
 * `$reply` is the previous reply, `$reply.2` its second element, `$port2` the port of node 2, and
   `$id2` its node ID.
 * `NAME # Reason.` marks a command for which no example can be shown.
@@ -30,8 +29,8 @@ from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerP
 from clustrio.tools.local.shape import HOST
 
 _EXAMPLES_PATH: Final = Path(__file__).with_name("examples.txt")
-_STEP_PATTERN: Final = re.compile(r"(?:@(?P<client>\w+) )?(?:(?P<mark>[!&]) )?(?P<command>.+)")
-_VARIABLE_PATTERN: Final = re.compile(r"\$(?:reply(?:\.\d)*|(?:port|id)\d)")
+_STEP_PATTERN: Final = re.compile(r"(?:@(?P<client>\w+) )?(?P<expects_error>! )?(?P<command>.+)")
+_VARIABLE_PATTERN: Final = re.compile(r"\$(?:reply(?:\.\d)?|(?:port|id)\d)")
 #: Longer replies and lines are truncated. The site wraps the remaining text.
 _REPLY_LINES_MAX: Final = 14
 _REPLY_COLUMNS_MAX: Final = 160
@@ -131,15 +130,13 @@ def record_transcript(steps: Sequence[str], variables: Mapping[str, str]) -> str
             prompt = {"1": "", "other": "another client"}.get(name, f"node {name}")
             lines.append(f"{prompt}> {command}")
             client(name).send(command)
-            if step["mark"] == "&":
-                lines.append("(blocks)")
-            elif client(name).is_closed():
+            if client(name).is_closed():
                 if not command.startswith("SHUTDOWN"):
                     raise SystemExit(f"{_EXAMPLES_PATH.name}: {command}: the connection was closed")
                 lines.append("(the server closes the connection)")
             else:
                 reply = client(name).read_reply()
-                if reply.is_error != (step["mark"] == "!"):
+                if reply.is_error != bool(step["expects_error"]):
                     raise SystemExit(
                         f"{_EXAMPLES_PATH.name}: {command}: unexpected reply {format_pretty(reply)}"
                     )
@@ -149,12 +146,10 @@ def record_transcript(steps: Sequence[str], variables: Mapping[str, str]) -> str
 
 def _substitute_variables(command: str, reply: TypedReply, variables: Mapping[str, str]) -> str:
     def value(found: re.Match[str]) -> str:
-        name, *indexes = found[0].split(".")
+        name, _, index = found[0].partition(".")
         if name != "$reply":
             return variables[name]
-        part = reply
-        for index in indexes:
-            part = part.items[int(index) - 1]
+        part = reply.items[int(index) - 1] if index else reply
         return (
             reply_text(part)
             if re.fullmatch(rb"[\w:]+", format_raw(part))

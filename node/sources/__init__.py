@@ -1,1 +1,0 @@
-"""Sources: read-through caching, which loads missing keys from a database."""

@@ -1,1 +1,0 @@
-"""Tests of sources, as seen by clients, workers and the rest of a node."""
