@@ -337,7 +337,6 @@ lock: $(UV) ## update the lock files after changing pyproject.toml (LOCK_ARGUMEN
 	@$(LOCK) $(LOCKS)/langchain.txt --constraints $(LOCKS)/dev.txt --group langchain
 	@$(LOCK) $(LOCKS)/databases.txt --constraints $(LOCKS)/dev.txt --group databases
 	@$(LOCK) $(LOCKS)/glide.txt --constraints $(LOCKS)/dev.txt --group glide
-	@$(LOCK) $(LOCKS)/queues.txt --constraints $(LOCKS)/dev.txt --group queues
 	@$(LOCK) $(LOCKS)/uv.txt --constraints $(LOCKS)/dev.txt --group uv
 	@$(VENV)/uv/bin/python $(LOCKS)/check_wheels.py
 

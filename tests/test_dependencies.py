@@ -27,8 +27,8 @@ USER_PROVIDED_DISTRIBUTIONS = {"pytest", "Django", "SQLAlchemy", "Flask-Caching"
 USER_PROVIDED_DISTRIBUTIONS |= {"pydantic", "pydantic_core"}
 #: pytest requires it, and only development tools import it.
 USER_PROVIDED_DISTRIBUTIONS |= {"packaging"}
-#: Development dependencies, with which the benchmarks create certificates and run job queues.
-USER_PROVIDED_DISTRIBUTIONS |= {"trustme", "celery", "rq"}
+#: The development dependency with which the benchmarks create certificates.
+USER_PROVIDED_DISTRIBUTIONS |= {"trustme"}
 #: The development dependency with which tests and screenshots control a browser.
 USER_PROVIDED_DISTRIBUTIONS |= {"playwright"}
 #: The extra for JSON documents.

@@ -12,8 +12,8 @@ _interned_names: dict[bytes, bytes] = {}
 def intern_field_name(name: bytes) -> bytes:
     """Return the interned copy of a short, recently seen name, or else the name itself.
 
-    A lookup takes 40 ns and saves 48 to 80 bytes per repetition. The table is only a cache, so its
-    contents have no visible effect.
+    A lookup saves one bytes object per repetition. The table is only a cache, so its contents have
+    no visible effect.
     """
     known = _interned_names.get(name)
     if known is not None:

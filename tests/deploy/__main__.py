@@ -6,7 +6,6 @@ scenario has failed, or a count is above its limit. Times are only marked.
 """
 
 import argparse
-import json
 import os
 import shutil
 import signal
@@ -16,14 +15,12 @@ import time
 import traceback
 from collections.abc import Sequence
 from contextlib import ExitStack
-from importlib.metadata import version
 from pathlib import Path
 from typing import Final, NoReturn
 
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.admin.screen import CommandOutput
 from clustrio.tools.dev import REPOSITORY_ROOT
-from clustrio.tools.dev.gen.kubernetes_table import RESULTS_PATH
 
 from ..support.engines import HELM, Engine
 from ..support.seaweedfs import start_seaweedfs
@@ -69,7 +66,6 @@ def _build_parser() -> argparse.ArgumentParser:
         "pods must be reachable from here. Scenarios that disturb machines are left out",
     )
     add("--processes", action="store_true", help="use plain processes instead of Kubernetes")
-    add("--record", action="store_true", help="only run the production setup, and save its results")
     add("--in-sandbox", type=Path, help=argparse.SUPPRESS)
     return parser
 
@@ -123,19 +119,6 @@ class _ScenarioRunner:
                 self._case = f"{name}: {title}"
                 trial.count("failures", 1, detail=str(failure).strip().partition("\n")[0])
         self._deployment.uninstall()
-
-    def record(self) -> None:
-        """Save the measurements of the only setup that has run."""
-        scenarios: dict[str, dict[str, float]] = {}
-        for (case, name), (measurement, _) in self._worst.items():
-            scenarios.setdefault(case.partition(": ")[2], {})[name] = round(measurement.value, 2)
-        conditions = {
-            "date": time.strftime("%F"),
-            "cores": os.cpu_count(),
-            "redis-py": version("redis"),
-        }
-        RESULTS_PATH.write_text(json.dumps({**conditions, "scenarios": scenarios}, indent=1) + "\n")
-        print("To update the guide, run: python -m clustrio.tools.dev.gen.kubernetes_table")
 
     def summarize(self) -> int:
         if not self._worst:
@@ -203,8 +186,6 @@ def _run_suites(options: argparse.Namespace) -> int:
             if SUITES[name][0].has_tls and not options.in_sandbox:
                 continue  # Its clients need the cluster's DNS.
             run.run_suite(name, [*installs, *suite])
-    if options.record:
-        run.record()
     return run.summarize()
 
 
@@ -234,13 +215,6 @@ def main(arguments: Sequence[str]) -> int:
     options = _build_parser().parse_args(arguments)
     if options.existing_cluster and not os.environ.get("KUBECONFIG"):
         sys.exit("--existing-cluster needs KUBECONFIG")
-    if options.record:
-        if options.scenarios or options.existing_cluster or options.processes:
-            sys.exit(
-                "--record can't be combined with --scenarios, --existing-cluster or --processes"
-            )
-        options.setups = ["production"]
-        options.installs = 0
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         if options.existing_cluster or options.in_sandbox or options.processes:

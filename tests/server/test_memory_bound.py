@@ -19,6 +19,7 @@ from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from ..support.platforms import IS_LINUX
 from ..support.servers import client_of, start_clustrio
 from ..support.waiting import wait_for
+from .memory_workloads import FULL_CACHE_CASES
 
 pytestmark = [
     pytest.mark.slow,
@@ -29,7 +30,7 @@ pytestmark = [
 
 
 @pytest.mark.ci_cases("A replica*", "*disconnects*", "Values of*")
-@pytest.mark.parametrize("row", overruns.BENCHMARKS, ids=lambda row: row.name)
+@pytest.mark.parametrize("row", [*overruns.BENCHMARKS, *FULL_CACHE_CASES], ids=lambda row: row.name)
 def test_peak_resident_memory_stays_within_maxmemory_bound(row: BenchmarkCase) -> None:
     with TrialServer(CLUSTRIO_SERVER_COMMAND, BenchmarkScale(maxmemory_bytes=32 * MB)) as trial:
         metrics = row.measure(trial)

@@ -104,10 +104,6 @@ class ServerProcess:
         """Return the user and system CPU time of all the server's threads."""
         return children.cpu_seconds(self.pid)
 
-    def main_thread_cpu_seconds(self) -> float:
-        """Return the CPU time of the server's main thread."""
-        return children.main_thread_cpu_seconds(self.pid)
-
     def connect(self, timeout_s: float = 10.0) -> socket.socket:
         """Open a socket to the client port."""
         connection = socket.create_connection((HOST, self.port), timeout_s)

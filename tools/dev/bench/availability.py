@@ -123,7 +123,7 @@ EVENTS: Final = (
     *(evolve(event, is_durable=True) for event in _FAILOVERS),
     *_PLANNED_EVENTS,
 )
-#: The rows of the tables of the application's waits.
+#: The rows of the table of the application's waits.
 _APPLICATION_EVENTS: Final = (
     *map(Event, FAULTS),
     *(Event(fault, is_durable=True) for fault in (CRASH, DEAD_MACHINE)),
@@ -304,16 +304,17 @@ def _cases(setup: Setup) -> Iterator[Case]:
         yield Case(name, partial(_measure_partition, setup, fault))
 
 
+def _median_and_worst(times_s: list[float]) -> str:
+    return f"{format_seconds(statistics.median(times_s))} ({format_seconds(max(times_s))})"
+
+
 def _publish_failovers(results: SectionResults) -> Iterator[Publication]:
     servers = (REDIS, VALKEY, CLUSTRIO)
     rows = [["Fault", "Node timeout", *map(results.label, servers), "Clustrio, durable shards"]]
     for event in _FAILOVERS:
         columns = [(event.name, server) for server in servers]
         columns.append((evolve(event, is_durable=True).name, CLUSTRIO))
-        cells = [
-            f"{format_seconds(statistics.median(times_s))} ({format_seconds(max(times_s))})"
-            for times_s in (results.values(*column, "outage_s") for column in columns)
-        ]
+        cells = [_median_and_worst(results.values(*column, "outage_s")) for column in columns]
         rows.append([event.kind, f"{event.timeout_ms // 1000} s", *cells])
     yield Table("failover", rows)
     zone_s = results.values(_ZONE_CASE, CLUSTRIO, "outage_s")
@@ -330,27 +331,26 @@ def _publish_failovers(results: SectionResults) -> Iterator[Publication]:
     yield Sentence(GOALS_PAGE, "Crash: {crash} s. Dead machine: {dead} s. **Hang: {hung} s", times)
 
 
-def _table(results: SectionResults, client: str) -> Table:
-    waits = ("Longest wait, median", "Longest wait, worst")
-    rows = [["Event", "Errors", "Lost writes", *waits, "Downtime, mean", "Events per year"]]
+def _waits_table(results: SectionResults) -> Table:
+    clients = [client.capitalize() for client in _CLIENT_OPTIONS]
+    rows = [["Event", *clients, "Errors", "Lost writes", "Downtime", "Events per year"]]
     for event in _APPLICATION_EVENTS:
-        errors, lost, waits_s, downtimes_s = (
-            results.values(event.name, CLUSTRIO, f"{client}_{metric}")
-            for metric in ("errors", "lost_writes", "longest_wait_s", "downtime_s")
-        )
-        mean_s = statistics.mean(downtimes_s)
-        counts = [f"{sum(each):,.0f}" for each in (errors, lost)]
-        times_s = (statistics.median(waits_s), max(waits_s), mean_s)
-        times = [f"{format_seconds(time_s)} s" for time_s in times_s]
+        values = partial(results.values, event.name, CLUSTRIO)
+        waits = [_median_and_worst(values(f"{each}_longest_wait_s")) for each in _CLIENT_OPTIONS]
+        errors = sum(sum(values(f"{each}_errors")) for each in _CLIENT_OPTIONS)
+        lost = sum(sum(values(f"{each}_lost_writes")) for each in _CLIENT_OPTIONS)
+        mean_s = statistics.mean(values("recommended_downtime_s"))
         # Three trials don't support more than two significant digits.
         per_year = float(f"{_YEARLY_BUDGET_S // mean_s:.2g}")
-        rows.append([event.name, *counts, *times, f"{per_year:,.0f}"])
-    return Table(f"availability-{client}", rows)
+        counts = (f"{errors:,.0f}", f"{lost:,.0f}")
+        rows.append(
+            [event.name, *waits, *counts, f"{format_seconds(mean_s)} s", f"{per_year:,.0f}"]
+        )
+    return Table("availability", rows)
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
-    for client in _CLIENT_OPTIONS:
-        yield _table(results, client)
+    yield _waits_table(results)
     yield Sentence(
         "docs/pages/develop/application.md",
         "took {recommended} s with these settings, and {default} s with the defaults",

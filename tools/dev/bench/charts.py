@@ -1,8 +1,6 @@
 """Draws bar charts that compare Clustrio with other servers."""
 
-from collections.abc import Iterator, Sequence
-from itertools import pairwise
-from math import inf
+from collections.abc import Iterator
 from typing import Final
 
 #: A label, the other servers' value, and ours.
@@ -33,24 +31,6 @@ def ratio_chart(sections: list[ChartSection], subject: str, legend: str) -> str:
         shapes += _draw_section(title, unit, bars, top, scale)
         top += (len(bars) + 1) * _ROW_HEIGHT + _MARGIN
     return _svg(shapes, top, subject, legend)
-
-
-def ratio_histogram(ratios: Sequence[float]) -> str:
-    """Draw how many ratios fall into each range."""
-    counts: dict[str, int] = {}
-    for low, high in pairwise((0, 0.5, 0.8, 1.2, 2, 3, 4, 8, inf)):
-        label = f"{low:g} to {high:g}" if high < inf else f"above {low:g}"
-        counts[label] = sum(low < ratio <= high for ratio in ratios)
-    title = "Rows by CPU time, relative to the best of Redis and Valkey"
-    shapes = [_svg_text("title", _MARGIN, _MARGIN, title)]
-    y = _MARGIN
-    for label, count in counts.items():
-        y = y + _ROW_HEIGHT
-        width = round(380 * count / max(counts.values()))
-        shapes.append(_svg_text("end", 100, y, label))
-        shapes.append(f'<rect class="bar" x="112" y="{y + 4}" width="{width}" height="14"/>')
-        shapes.append(_svg_text("quiet", 120 + width, y, str(count)))
-    return _svg(shapes, y + _ROW_HEIGHT + _MARGIN, title, "Below 1, Clustrio needs less CPU time.")
 
 
 def _svg(shapes: list[str], top: int, subject: str, legend: str) -> str:

@@ -1,4 +1,4 @@
-"""The `commands` section: CPU time per request and memory per key, compared with other servers."""
+"""The `commands` section: CPU time, throughput and memory per key, compared with other servers."""
 
 from collections.abc import Iterator, Mapping
 from functools import partial
@@ -15,9 +15,19 @@ from .features import FEATURE_BENCHMARKS, FeatureBenchmark
 from .measure import CACHE_OPTIONS, QUICK_SCALE, pinned_servers, sample_alternately, sample_workload
 from .memory import memory_cases, memory_chart_section, memory_table
 from .results import Sample, SectionResults
-from .scenarios import IO_THREADS_SCENARIOS, SCENARIOS, measure_scenario
-from .section import BENCHMARK_PAGE, Case, Chart, Publication, Section, Sentence, Setup, Table
-from .servers import CLUSTRIO
+from .scenarios import SCENARIOS, measure_scenario
+from .section import (
+    BENCHMARK_PAGE,
+    GOALS_PAGE,
+    Case,
+    Chart,
+    Publication,
+    Section,
+    Sentence,
+    Setup,
+    Table,
+)
+from .servers import ALL_SERVERS, CLUSTRIO
 from .workloads import UNCOUNTED_WORKLOADS, WORKLOADS
 
 #: Every workload with a higher ratio is published. Lower ones are within the measurement noise.
@@ -63,9 +73,9 @@ _CHART_CASE_BY_LABEL: Final = {
     "a Lua script": _SCRIPT_CASE,
     "WATCH to EXEC": _WATCH_CASE,
 }
-#: These take the place of a server's name in the samples of Clustrio's other configurations.
+_THROUGHPUT_CASES: Final = ("GET", "SET", "GET -P 16", "SET -P 16")
+#: Takes the place of a server's name in the samples of Clustrio with the pure-Python core.
 _PURE_CORE: Final = "clustrio-pure"
-_IO_THREADS: Final = "clustrio-io-threads"
 _PURE_CORE_WORKLOADS: Final = [
     evolve(each, requests=each.requests // 4)
     for each in WORKLOADS
@@ -86,7 +96,7 @@ def _cases(setup: Setup) -> Iterator[Case]:
             scenario.workload.name, partial(sample_alternately, setup.servers, measure, rounds)
         )
     if CLUSTRIO in setup.servers:
-        yield from _configuration_cases(setup.servers[CLUSTRIO], scale, rounds)
+        yield from _pure_core_cases(setup.servers[CLUSTRIO], scale, rounds)
     yield from memory_cases(setup)
 
 
@@ -96,19 +106,12 @@ def _sample_feature(
     return sample_alternately(servers, lambda server: benchmark(server, scale), rounds)
 
 
-def _configuration_cases(command: tuple[str, ...], scale: float, rounds: int) -> Iterator[Case]:
-    """Compare Clustrio with itself: with the pure-Python core, and with I/O threads."""
+def _pure_core_cases(command: tuple[str, ...], scale: float, rounds: int) -> Iterator[Case]:
     commands = {CLUSTRIO: command, _PURE_CORE: ("env", "CLUSTRIO_PURE=1", *command)}
     with pinned_servers(commands, CACHE_OPTIONS) as servers:
         for workload in _PURE_CORE_WORKLOADS:
             sample = partial(sample_workload, servers, workload, scale, rounds)
             yield Case(f"pure-Python core: {workload.name}", sample)
-    # The other servers' I/O threads busy-wait, which takes minutes without spare CPUs.
-    commands = {CLUSTRIO: command, _IO_THREADS: (*command, "--io-threads", "2")}
-    for scenario in IO_THREADS_SCENARIOS:
-        measure = partial(measure_scenario, scenario, scale)
-        name = f"I/O threads: {scenario.workload.name}"
-        yield Case(name, partial(sample_alternately, commands, measure, rounds))
 
 
 def _split_by_pipelining(ratios: Mapping[str, float]) -> tuple[list[float], list[float]]:
@@ -119,30 +122,43 @@ def _split_by_pipelining(ratios: Mapping[str, float]) -> tuple[list[float], list
     )
 
 
-def _publish_comparison(results: SectionResults, ratios: Mapping[str, float]) -> Iterator[Table]:
+def _comparison_table(results: SectionResults, ratios: Mapping[str, float]) -> Table:
     slower = [name for name, ratio in ratios.items() if ratio > _SLOWER_RATIO]
     cases = {name: name for name in (*_COMMON_CASES, *sorted(slower, key=ratios.__getitem__))}
-    yield Table("commands", comparison_rows(results, "CPU time in µs", cases, "cpu_us"))
-    rows = [["Workloads", "Count", "Ratio above 1", f"Ratio above {_SLOWER_RATIO}", "Median ratio"]]
-    other, pipelined = _split_by_pipelining(ratios)
-    for label, found in (("Pipelines of 16", pipelined), ("All others", other)):
-        counts = (sum(ratio > limit for ratio in found) for limit in (1, _SLOWER_RATIO))
-        rows.append([label, str(len(found)), *map(str, counts), f"{median(found):.2f}"])
-    yield Table("commands-summary", rows)
+    return Table("commands", comparison_rows(results, "CPU time in µs", cases, "cpu_us"))
 
 
-def _pipelining_sentence(ratios: Mapping[str, float]) -> Sentence:
-    _, pipelined = _split_by_pipelining(ratios)
-    return Sentence(
-        BENCHMARK_PAGE,
-        f"In {{count}} of the {{total}} pipelined workloads, the ratio is at most {_SLOWER_RATIO}, "
-        "and their median ratio is {median}.",
-        {
-            "count": str(sum(ratio <= _SLOWER_RATIO for ratio in pipelined)),
-            "total": str(len(pipelined)),
-            "median": f"{median(pipelined):.2f}",
-        },
+def _summary_sentences(ratios: Mapping[str, float]) -> Iterator[Sentence]:
+    for kind, found in zip(("other", "pipelined"), _split_by_pipelining(ratios), strict=True):
+        yield Sentence(
+            BENCHMARK_PAGE,
+            f"In {{count}} of the {{total}} {kind} workloads, the ratio is at most "
+            f"{_SLOWER_RATIO}, and their median ratio is {{median}}.",
+            {
+                "count": str(sum(ratio <= _SLOWER_RATIO for ratio in found)),
+                "total": str(len(found)),
+                "median": f"{median(found):.2f}",
+            },
+        )
+
+
+def _publish_throughput(results: SectionResults) -> Iterator[Publication]:
+    def rate(case: str, server: str) -> str:
+        return f"{round(results.median(case, server, 'requests_per_s'), -3):,.0f}"
+
+    rows = [["Requests per second", *map(results.label, ALL_SERVERS)]]
+    for case in _THROUGHPUT_CASES:
+        rows.append([case, *(rate(case, server) for server in ALL_SERVERS)])
+    yield Table("throughput", rows)
+    yield Sentence(
+        GOALS_PAGE,
+        "{pipelined} `SET`s with pipelines of 16. **Only {alone} without",
+        {"pipelined": rate("SET -P 16", CLUSTRIO), "alone": rate("SET", CLUSTRIO)},
     )
+    # Each client has one request in flight at most, so the rate bounds the mean latency.
+    (clients,) = (each.clients for each in WORKLOADS if each.name == "GET")
+    mean_ms = 1000 * clients / results.median("GET", CLUSTRIO, "requests_per_s")
+    yield Sentence(GOALS_PAGE, "the mean `GET` takes at most {time} ms", {"time": f"{mean_ms:.2f}"})
 
 
 def _publish_pure_core(results: SectionResults) -> Iterator[Publication]:
@@ -161,18 +177,6 @@ def _publish_pure_core(results: SectionResults) -> Iterator[Publication]:
     yield Sentence("docs/pages/install.md", template, bounds)
 
 
-def _io_threads_table(results: SectionResults) -> Table:
-    rows = [["CPU time in µs", "Default", "`io-threads 2`", "Ratio"]]
-    for name in (each.workload.name for each in IO_THREADS_SCENARIOS):
-        for label, metric in (("main thread", "main_thread_us"), ("all threads", "cpu_us")):
-            case = f"I/O threads: {name}"
-            one, two = (results.median(case, each, metric) for each in (CLUSTRIO, _IO_THREADS))
-            rows.append(
-                [f"{name}, {label}", format_cost(one), format_cost(two), f"{two / one:.2f}"]
-            )
-    return Table("io-threads", rows)
-
-
 def _chart(results: SectionResults) -> Chart:
     bars = [chart_bar(results, *each, "cpu_us") for each in _CHART_CASE_BY_LABEL.items()]
     parts = [("CPU time per request", "µs", bars), memory_chart_section(results)]
@@ -183,14 +187,14 @@ def _chart(results: SectionResults) -> Chart:
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
     ratios = {name: ratio_to_best(results, name, "cpu_us") for name in COMPARED_CASES}
-    yield from _publish_comparison(results, ratios)
-    yield _pipelining_sentence(ratios)
+    yield _comparison_table(results, ratios)
+    yield from _summary_sentences(ratios)
+    yield from _publish_throughput(results)
     yield from _publish_pure_core(results)
-    yield _io_threads_table(results)
     yield memory_table(results)
     yield _chart(results)
 
 
 COMMANDS: Final = Section(
-    "commands", "CPU time per request, and memory per key", 20, _cases, _publish
+    "commands", "CPU time per request, throughput, and memory per key", 20, _cases, _publish
 )

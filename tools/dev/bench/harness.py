@@ -16,8 +16,6 @@ CRASH: Final = "Crashed process"
 DEAD_MACHINE: Final = "Dead machine"
 HUNG_PROCESS: Final = "Hung process"
 FAULTS: Final = (CRASH, DEAD_MACHINE, HUNG_PROCESS)
-#: Takes the place of a server's name in the samples of Clustrio with `cluster-durable`.
-DURABLE: Final = "clustrio-durable"
 
 #: The `server` argument of `LocalCluster`, which is None for Clustrio.
 ClusterServer = tuple[str, ...] | None

@@ -1,6 +1,6 @@
 """Runs redis-benchmark against servers, and samples the servers in turn.
 
-Throughput and latency come from the load generator, CPU time from the kernel's accounting for the
+Throughput comes from the load generator, CPU time from the kernel's accounting for the
 server. With two processors, the server runs on one and everything else on the other.
 """
 
@@ -145,8 +145,6 @@ def run_workload_without_setup(
     return {
         "throughput": float(row["rps"]),
         "cpu_us": (server.cpu_seconds() - before_s) / requests * 1e6,
-        "p50_ms": float(row["p50_latency_ms"]),
-        "p99_ms": float(row["p99_latency_ms"]),
     }
 
 

@@ -20,7 +20,7 @@ from .harness import CRASH, HUNG_PROCESS, inject_fault, run_cluster_command
 from .measure import require_program
 from .report import format_number
 from .results import Sample, SectionResults
-from .section import GOALS_PAGE, Case, Publication, Section, Sentence, Setup, Table
+from .section import Case, Publication, Section, Setup, Table
 from .servers import CLUSTRIO
 
 _CASE: Final = "real nodes"
@@ -131,8 +131,6 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
         values = results.values(_CASE, CLUSTRIO, metric)
         rows.append([label, format_number(statistics.median(values)), format_number(max(values))])
     yield Table("scale", rows)
-    outage_s = results.median(_CASE, CLUSTRIO, "crash_outage_s")
-    yield Sentence(GOALS_PAGE, "**needed {time} s**", {"time": format_number(outage_s)})
 
 
 SCALE: Final = Section("scale", "a cluster of 100 real nodes", 14, _cases, _publish)

@@ -15,13 +15,7 @@ from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.local.server_process import ServerProcess, StartError
 from clustrio.tools.local.shape import HOST
 
-from .measure import (
-    CACHE_OPTIONS,
-    BenchmarkStats,
-    pinned_servers,
-    request_count,
-    run_workload_without_setup,
-)
+from .measure import CACHE_OPTIONS, BenchmarkStats, pinned_servers, run_workload_without_setup
 from .workloads import KEY_COUNT, VALUE_BYTES, Workload
 
 _VALUE: Final = "v" * VALUE_BYTES
@@ -59,14 +53,10 @@ SCENARIOS: Final = (
         has_replica=True,
     ),
 )
-IO_THREADS_SCENARIOS: Final = (
-    Scenario(Workload("SET", _SET_COMMAND, 50, 1, 50_000)),
-    Scenario(Workload("SET -P 16", _SET_COMMAND, 50, 16, 500_000)),
-)
 
 
 def measure_scenario(scenario: Scenario, scale: float, command: Sequence[str]) -> BenchmarkStats:
-    """Start a server, and return the CPU time per request of all threads and of the main thread."""
+    """Start a server, and return the CPU time per request."""
     workload = scenario.workload
     with ExitStack() as stack:
         (server,) = stack.enter_context(
@@ -76,13 +66,7 @@ def measure_scenario(scenario: Scenario, scale: float, command: Sequence[str]) -
             start_replica(server, stack)
         # Fill the cache. In a quick run too, or nothing would be evicted.
         run_workload_without_setup(server, evolve(workload, pipeline=16, requests=KEY_COUNT), 1.0)
-        before_s = server.main_thread_cpu_seconds()
-        cpu_us = run_workload_without_setup(server, workload, scale)["cpu_us"]
-        main_thread_s = server.main_thread_cpu_seconds() - before_s
-    return {
-        "cpu_us": cpu_us,
-        "main_thread_us": main_thread_s / request_count(workload, scale) * 1e6,
-    }
+        return {"cpu_us": run_workload_without_setup(server, workload, scale)["cpu_us"]}
 
 
 def start_replica(primary: ServerProcess, stack: ExitStack) -> None:

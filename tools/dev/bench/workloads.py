@@ -1,7 +1,7 @@
 """The workloads of the `commands` section and of the instruction counts, as data.
 
 A workload is a run of redis-benchmark. To count the instructions of another command, add it to
-`_COMMANDS_BY_SETUP_COMMAND`. The `search` section measures the CPU time of all commands.
+`_COMMANDS_BY_SETUP_COMMAND`.
 """
 
 from collections.abc import Mapping

@@ -8,7 +8,7 @@ from pathlib import Path
 from attrs import evolve
 
 from .. import REPOSITORY_ROOT
-from ..bench.catalog import SECTIONS
+from ..bench.catalog import PUBLISHED_SECTIONS
 from ..bench.results import RESULTS_PATH, SectionResults, format_provenance, read_results
 from ..bench.section import (
     BENCHMARK_PAGE,
@@ -73,7 +73,8 @@ def _publications(
     yield _conditions_table({each.name: results[each.name] for each in sections})
     for section in sections:
         yield from _publish_with_provenance(section, results[section.name])
-    if tuple(sections) == SECTIONS:  # A subset may be missing some of the summary's results.
+    # A subset may be missing some of the summary's results.
+    if tuple(sections) == PUBLISHED_SECTIONS:
         yield from summary_tables(results)
 
 
@@ -92,7 +93,9 @@ def updated_pages(
 
 if __name__ == "__main__":
     try:
-        text_by_path = updated_pages(REPOSITORY_ROOT, SECTIONS, read_results(RESULTS_PATH))
+        text_by_path = updated_pages(
+            REPOSITORY_ROOT, PUBLISHED_SECTIONS, read_results(RESULTS_PATH)
+        )
     except MissingResultsError as problem:
         sys.exit(str(problem))
     except PageError as problem:

@@ -1,1 +1,1 @@
-"""Workloads that both the tests and the benchmarks run."""
+"""Workloads for the tests and the benchmarks."""

@@ -1,57 +1,21 @@
-"""Request traces: the file format, synthetic traces, and a lower bound on misses.
+"""Synthetic request traces, and a lower bound on their misses."""
 
-A trace is a text file, optionally compressed with xz. The first line is `seconds N`, the duration
-over which the requests are evenly spread. Every other line is a request:
-
-    +200    a new key with a 200-byte value; keys are numbered 0, 1, 2, ...
-    17      another request for key 17
-"""
-
-import lzma
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from itertools import accumulate
-from pathlib import Path
 from random import Random
 from typing import Final
 
 from attrs import frozen
 
-#: The length of a key name, and the memory overhead per key.
+#: The length of a key name.
 KEY_BYTES: Final = 16
-_KEY_OVERHEAD_BYTES: Final = 34
 
 
 @frozen
 class Trace:
-    name: str
-    seconds: float
     #: The key of each request, and the size of each key's value.
     requested_keys: Sequence[int]
     value_sizes: Sequence[int]
-
-    @property
-    def footprint_bytes(self) -> int:
-        """The approximate memory usage of all keys."""
-        return sum(self.value_sizes) + len(self.value_sizes) * (KEY_BYTES + _KEY_OVERHEAD_BYTES)
-
-
-def read_trace(path: Path) -> Trace:
-    """Read a trace file. Raise OSError if it is unreadable, or ValueError if it is malformed."""
-    data = path.read_bytes()
-    tokens = (lzma.decompress(data) if path.suffix == ".xz" else data).split()
-    if tokens[:1] != [b"seconds"] or len(tokens) < 3:
-        raise ValueError("the trace doesn't start with 'seconds N' and a request")
-    requests = []
-    sizes = list[int]()
-    for token in tokens[2:]:
-        if token.startswith(b"+"):
-            requests.append(len(sizes))
-            sizes.append(int(token))
-        elif 0 <= (key := int(token)) < len(sizes):
-            requests.append(key)
-        else:
-            raise ValueError(f"key {key} is requested before it has a size")
-    return Trace(path.name.partition(".")[0], float(tokens[1]), requests, sizes)
 
 
 def _zipf(rng: Random, keys: int, count: int) -> list[int]:
@@ -70,7 +34,6 @@ def _each_key_twice(rng: Random, count: int) -> list[Hashable]:
 #: Synthetic traces, each hard for some policy. They take an RNG and the number of requests.
 SYNTHETIC_TRACES: Final[Mapping[str, Callable[[Random, int], Iterable[Hashable]]]] = {
     "zipf": lambda rng, count: _zipf(rng, count // 5, count),
-    "uniform": lambda rng, count: rng.choices(range(count // 10), k=count),
     "loop": lambda _, count: (index % (count // 20) for index in range(count)),
     "scans": lambda rng, count: (
         ("scan", index) if index * 20 // count % 4 == 3 else key
@@ -80,21 +43,16 @@ SYNTHETIC_TRACES: Final[Mapping[str, Callable[[Random, int], Iterable[Hashable]]
         (index * 10 // count, key) for index, key in enumerate(_zipf(rng, count // 50, count))
     ),
     "recent": _each_key_twice,
-    "flips": lambda rng, count: (
-        *_zipf(rng, count // 10, count // 3),
-        *_each_key_twice(rng, count // 3),
-        *_zipf(rng, count // 10, count // 3),
-    ),
 }
 
 
 def synthetic_trace(name: str, count: int, value_bytes: int = 500) -> Trace:
-    """Generate a deterministic one-hour trace from `SYNTHETIC_TRACES`."""
+    """Generate a deterministic trace from `SYNTHETIC_TRACES`."""
     numbers: dict[Hashable, int] = {}
     requests = [
         numbers.setdefault(key, len(numbers)) for key in SYNTHETIC_TRACES[name](Random(1), count)
     ]
-    return Trace(name, 3600, requests, [value_bytes] * len(numbers))
+    return Trace(requests, [value_bytes] * len(numbers))
 
 
 def miss_ratio_lower_bounds(trace: Trace, limits_bytes: Iterable[int]) -> list[float]:

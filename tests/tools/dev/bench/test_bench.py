@@ -8,7 +8,6 @@ from clustrio.node.platforms import children
 from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.dev.bench.commands import COMMANDS, COMPARED_CASES
 from clustrio.tools.dev.bench.features import FEATURE_BENCHMARKS
-from clustrio.tools.dev.bench.job_queues import JOB_QUEUES
 from clustrio.tools.dev.bench.measure import pinned_servers, require_program, sample_workload
 from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
 from clustrio.tools.dev.bench.section import BENCHMARK_PAGE, Table
@@ -25,7 +24,7 @@ VERSIONS = {
 
 
 def _samples(cost_by_server: Mapping[str, float]) -> list[Sample]:
-    metrics = ("cpu_us", "main_thread_us", "bytes_per_element")
+    metrics = ("cpu_us", "requests_per_s", "bytes_per_element")
     return [Sample(name, dict.fromkeys(metrics, cost)) for name, cost in cost_by_server.items()]
 
 
@@ -33,7 +32,7 @@ class _CasesWithDefault(dict[str, list[Sample]]):
     """Cases in which all servers are equal, unless they are listed."""
 
     def __missing__(self, case: str) -> list[Sample]:
-        return _samples(dict.fromkeys([*VERSIONS, "clustrio-pure", "clustrio-io-threads"], 1.0))
+        return _samples(dict.fromkeys([*VERSIONS, "clustrio-pure"], 1.0))
 
 
 RESULTS = SectionResults(
@@ -41,7 +40,6 @@ RESULTS = SectionResults(
     _CasesWithDefault(
         {
             "HGET -P 16": _samples({"redis": 4.0, "valkey": 2.0, "clustrio": 3.0}),
-            "RQ": _samples({"redis": 4.0, "valkey": 2.0, "clustrio": 2.5}),
             "XACK -P 16": _samples({"redis": 1.0, "valkey": 2.0, "clustrio": 1.1}),
         }
     ),
@@ -54,13 +52,6 @@ def test_command_table_adds_every_workload_that_is_slower_than_best_server() -> 
     assert rows["HGET -P 16"] == ["-", "4.00", "2.00", "3.00", "1.50"]
     assert rows["GET"] == ["1.00"] * 5
     assert "XACK -P 16" not in rows
-    assert tables["commands-summary"].rows[1][2:] == ["2", "1", "1.00"]
-
-
-def test_job_queue_table_compares_clustrio_with_best_server() -> None:
-    table, _ = JOB_QUEUES.publish(RESULTS)
-    assert isinstance(table, Table)
-    assert ["RQ", "-", "4.00", "2.00", "2.50", "1.25"] in table.rows
 
 
 def test_pages_contain_every_table_and_sentence_of_command_benchmark() -> None:

@@ -13,9 +13,7 @@ from clustrio.tools.dev.bench.availability import (
     Event,
     downtime_s,
 )
-from clustrio.tools.dev.bench.gossip_scale import simulate
-from clustrio.tools.dev.bench.harness import DEAD_MACHINE, DURABLE, HUNG_PROCESS
-from clustrio.tools.dev.bench.lost_writes import FAULTS, LOST_WRITES, Fault, run_trial
+from clustrio.tools.dev.bench.harness import DEAD_MACHINE, HUNG_PROCESS
 from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
 from clustrio.tools.dev.bench.section import BENCHMARK_PAGE, Table
 from clustrio.tools.dev.bench.servers import CLUSTRIO, REDIS, VALKEY
@@ -68,14 +66,6 @@ def test_one_run_publishes_failover_times_with_default_and_tuned_node_timeouts()
 
 
 @pytest.mark.slow
-def test_simulated_dead_machine_and_crash_take_less_than_node_timeout() -> None:
-    steps = simulate(8, 1, is_cold_start=False)
-    metrics = {name: value for step in steps for name, value in step.items()}
-    assert metrics["crash_outage_s"] < 1 < metrics["dead_machine_outage_s"] < 2.5
-    assert 2 < metrics["sent_kb_per_s"] / metrics["sent_messages_per_s"] < 3
-
-
-@pytest.mark.slow
 @pytest.mark.nightly
 @pytest.mark.nftables
 @pytest.mark.parametrize("fault", [DEAD_MACHINE, HUNG_PROCESS])
@@ -91,33 +81,3 @@ def test_short_partition_loses_the_writes_of_one_lease() -> None:
     fault = PARTITIONS["Partition of 4 s"]
     sample = run_in_namespace(partial(availability.run_partition, fault, CLUSTRIO, None))
     assert 0 < sample.metrics["lost_writes_s"] < 2.5
-
-
-@pytest.mark.parametrize(
-    ("server", "changes", "violation_count"),
-    [
-        (CLUSTRIO, {"lost_writes": 3, "outage_s": 5}, 0),
-        (CLUSTRIO, {"lost_writes": 4}, 12),
-        (CLUSTRIO, {"lost_writes": 50, "fast_failover_lost_writes": 50}, 0),
-        (CLUSTRIO, {"lost_writes": 1, "lost_outside_lease": 1}, 12),
-        (CLUSTRIO, {"outage_s": 7}, 11),
-        (DURABLE, {"lost_writes": 1}, 12),
-    ],
-)
-def test_doing_worse_than_redis_in_a_fault_is_a_violation(
-    server: str, changes: dict[str, int], violation_count: int
-) -> None:
-    base = {"lost_writes": 0, "fast_failover_lost_writes": 0, "outage_s": 1}
-    metrics = {REDIS: base | {"lost_writes": 3}, CLUSTRIO: base, DURABLE: base}
-    metrics[server] = base | changes
-    cases = {case: [Sample(*each) for each in metrics.items()] for case in FAULTS}
-    results = SectionResults(_availability_results().conditions, cases)
-    assert len([*LOST_WRITES.violations(results)]) == violation_count
-
-
-@pytest.mark.slow
-@pytest.mark.nightly
-def test_trial_counts_deleted_keys_as_lost_writes() -> None:
-    sample = run_trial(Fault(lambda trial: trial.primary.call("FLUSHALL")), CLUSTRIO, None)
-    assert 200 <= sample.metrics["lost_writes"] < sample.metrics["acknowledged_writes"]
-    assert sample.metrics["fast_failover_lost_writes"] == 0

@@ -37,7 +37,7 @@ CONDITIONS = Conditions(
     0.0,
     {"clustrio": "Clustrio 0.1.0"},
 )
-OLD_NOTE = "See the `failover` benchmark at commit fedc9876 with Python 3.11.2."
+OLD_NOTE = "See the `failover` benchmark at commit fedc9876 with Python 3.14.0."
 NEW_NOTE = "See the `failover` benchmark at commit 0123abcd with Python 3.14.8."
 SETUP = Setup({}, is_quick=False)
 

@@ -1,4 +1,4 @@
-"""Runs the soak test, judges its results, and publishes them.
+"""Runs the soak test, and judges its results.
 
 In the results, the `server` of a sample is the name of a cluster. Each cluster has one sample of
 its resource usage per round, and one with its totals.
@@ -21,13 +21,12 @@ from ...workloads.network_namespace import run_in_namespace
 from ..measure import require_program
 from ..report import print_progress
 from ..results import Sample, SectionResults
-from ..section import Case, Chart, Publication, Section, Setup, Table
+from ..section import Case, Publication, Section, Setup, Table
 from ..servers import CLUSTRIO
 from .soaked_cluster import DURABLE, ORDINARY, SoakedCluster
 
 CASE: Final = "soak"
 _CLUSTERS: Final = (ORDINARY, DURABLE)
-_CHART_PATH: Final = "tools/dev/bench/endurance/chart.svg"
 _NODE_TIMEOUT_MS: Final = 5000
 #: Enough for every kind of fault, and for two samples in each quarter of the run.
 _ROUNDS_MIN: Final = 8
@@ -174,76 +173,13 @@ def find_violations(samples: Sequence[Sample]) -> Iterator[str]:
                     yield f"{cluster} cluster: {metric} grew from {second:g} to {last:g}"
 
 
-# --- publishing -----------------------------------------------------------------------------------
-
-_CHART_STYLE: Final = """<style>
-svg { --ink: #1b1c20; --quiet: #5f6169; --paper: #fbfaf6 }
-@media (prefers-color-scheme: dark) { svg { --ink: #eeece6; --quiet: #a3a4ab; --paper: #131417 } }
-text { font: 15px Inter, system-ui, sans-serif; fill: var(--ink) }
-.title { font-weight: 700 } .quiet { fill: var(--quiet) } .end { text-anchor: end }
-.middle { text-anchor: middle } .paper { fill: var(--paper) }
-line { stroke: var(--quiet); stroke-opacity: 0.4 } polyline { fill: none; stroke-width: 2 }
-.ordinary { stroke: #297cef } .durable { stroke: #d9730d; stroke-dasharray: 5 2 }
-</style>"""
-_PLOT_LEFT: Final = 56
-_PLOT_WIDTH: Final = 488
-_PLOT_HEIGHT: Final = 72
-_PANEL_HEIGHT: Final = 120
-
-
-def _panel(samples: Sequence[Sample], resource: _Resource, top: int, end_min: float) -> list[str]:
-    series = {name: _series(samples, name, f"long_lived_{resource.metric}") for name in _CLUSTERS}
-    highest = max((value for values in series.values() for value in values), default=0)
-    limit = (int(highest) // 10 + 1) * 10
-    bottom = top + 18 + _PLOT_HEIGHT
-    parts = [f'<text class="title" x="16" y="{top}">{resource.label}</text>']
-    for value, y in ((0, bottom), (limit, bottom - _PLOT_HEIGHT)):
-        parts += [
-            f'<line x1="{_PLOT_LEFT}" y1="{y}" x2="{_PLOT_LEFT + _PLOT_WIDTH}" y2="{y}"/>',
-            f'<text class="quiet end" x="{_PLOT_LEFT - 8}" y="{y + 5}">{value}</text>',
-        ]
-    for name, values in series.items():
-        points = " ".join(
-            f"{_PLOT_LEFT + _PLOT_WIDTH * minute / end_min:.0f},"
-            f"{bottom - _PLOT_HEIGHT * value / limit:.1f}"
-            for minute, value in zip(_series(samples, name, "elapsed_min"), values, strict=True)
-        )
-        parts.append(f'<polyline class="{name}" points="{points}"/>')
-    return parts
-
-
-def _chart(samples: Sequence[Sample]) -> str:
-    end_min = max(sample.metrics.get("elapsed_min", 1) for sample in samples)
-    axis_y = 24 + _PANEL_HEIGHT * len(_RESOURCES)
-    height = axis_y + 48
-    parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="560" height="{height}" '
-        f'viewBox="0 0 560 {height}" role="img" '
-        'aria-label="Memory, file descriptors and disk usage during the soak test">',
-        _CHART_STYLE,
-        f'<rect class="paper" width="560" height="{height}" rx="12"/>',
-    ]
-    for number, resource in enumerate(_RESOURCES):
-        parts += _panel(samples, resource, 32 + number * _PANEL_HEIGHT, end_min)
-    for share, anchor in ((0, ""), (0.5, " middle"), (1, " end")):
-        x = _PLOT_LEFT + _PLOT_WIDTH * share
-        label = f"{end_min * share:.0f} min"
-        parts.append(f'<text class="quiet{anchor}" x="{x:.0f}" y="{axis_y}">{label}</text>')
-    for number, name in enumerate(_CLUSTERS):
-        x, y = _PLOT_LEFT + 180 * number, axis_y + 25
-        parts += [
-            f'<polyline class="{name}" points="{x},{y} {x + 26},{y}"/>',
-            f'<text x="{x + 34}" y="{y + 5}">{name.capitalize()} shards</text>',
-        ]
-    return "\n".join([*parts, "</svg>\n"])
+# --- reporting ------------------------------------------------------------------------------------
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
     samples = results.cases[CASE]
     totals = [["Measurement", *(f"{name.capitalize()} shards" for name in _CLUSTERS)]]
     for metric, label in (_ACTIVITY_LABELS | _PROBLEM_LABELS).items():
-        if not results.values(CASE, ORDINARY, metric):
-            continue
         totals.append([label, *(f"{results.median(CASE, n, metric):,.0f}" for n in _CLUSTERS)])
     yield Table("endurance", totals)
     quarters = [f"{n.capitalize()}, {q} quarter" for n in _CLUSTERS for q in ("second", "last")]
@@ -254,7 +190,6 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
             cells = [f"{level:g}" for each in series for level in _quarter_levels(each)]
             levels.append([resource.label, nodes, *cells])
     yield Table("endurance-resources", levels)
-    yield Chart(_CHART_PATH, _chart(samples))
 
 
 ENDURANCE: Final = Section(

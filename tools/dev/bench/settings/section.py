@@ -1,7 +1,7 @@
 """The `settings` section: CPU time with TLS, ACLs, replicas, open slots and persistence."""
 
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
 from functools import cache, partial
 from pathlib import Path
@@ -23,7 +23,16 @@ from ..measure import (
     sample_alternately,
 )
 from ..results import Sample, SectionResults
-from ..section import LIMITATIONS_PAGE, Case, Publication, Section, Sentence, Setup, Table
+from ..section import (
+    BENCHMARK_PAGE,
+    LIMITATIONS_PAGE,
+    Case,
+    Publication,
+    Section,
+    Sentence,
+    Setup,
+    Table,
+)
 from ..servers import CLUSTRIO, REDIS, VALKEY
 from .deployment import Deployment, fill, flush, wait_for_info
 from .scenarios import RECOVERY_STEPS, SCENARIOS, Peer
@@ -142,21 +151,42 @@ def _cases(setup: Setup) -> Iterator[Case]:
             yield Case(name, partial(recover, *step))
 
 
+def _cells(results: SectionResults, case: str, metric: str) -> list[str]:
+    """Return each server's cost, and the ratio."""
+    costs = [format_cost(results.median(case, server, metric)) for server in _SERVERS]
+    return [*costs, f"{ratio_to_best(results, case, metric):.2f}"]
+
+
 def _table(
-    name: str, results: SectionResults, heading: str, cases: dict[str, str], metric: str = "cpu_us"
+    name: str, results: SectionResults, heading: str, cases: Iterable[str], metric: str = "cpu_us"
 ) -> Table:
     rows = [[heading, *map(results.label, _SERVERS), "Ratio"]]
-    for label, case in cases.items():
-        costs = [format_cost(results.median(case, server, metric)) for server in _SERVERS]
-        rows.append([label, *costs, f"{ratio_to_best(results, case, metric):.2f}"])
+    rows += [[case, *_cells(results, case, metric)] for case in cases]
     return Table(name, rows)
+
+
+def _scenario_table(results: SectionResults) -> Table:
+    """Return a table in which each cell has a figure for each of a scenario's pipeline depths."""
+    rows = [["µs, alone / in pipelines of 16", *map(results.label, _SERVERS), "Ratio"]]
+    for each in SCENARIOS:
+        cases = [f"{each.name} -P {depth}" for depth in each.pipeline_depths]
+        columns = zip(*(_cells(results, case, "cpu_us") for case in cases), strict=True)
+        rows.append([each.name, *(" / ".join(figures) for figures in columns)])
+    return Table("settings", rows)
+
+
+def _ratios_by_round(results: SectionResults, case: str) -> list[float]:
+    """Return Clustrio's CPU time in each round, divided by the lowest of the other servers."""
+    costs = (results.values(case, server, "cpu_us") for server in (CLUSTRIO, REDIS, VALKEY))
+    return [own / min(others) for own, *others in zip(*costs, strict=True)]
 
 
 def _publish_limitations(results: SectionResults) -> Iterator[Sentence]:
     def ratios(*cases: str) -> list[float]:
         return [ratio_to_best(results, case, "cpu_us") for case in cases]
 
-    logins = ratios(*_LOGINS)
+    # The cost of a connection is noisy, so a median would suggest too much precision.
+    logins = [ratio for case in _LOGINS for ratio in _ratios_by_round(results, case)]
     quiet = ratios(*(name for name, (_, rate, _) in _LIGHT_LOADS.items() if rate))
     (idle,) = ratios("An idle production cluster")
     (function,) = ratios("FCALL of one line -P 1")
@@ -175,27 +205,19 @@ def _publish_limitations(results: SectionResults) -> Iterator[Sentence]:
         "needs {quiet_min} to {quiet_max} times the CPU time, and an idle one {idle} times",
     ):
         yield Sentence(LIMITATIONS_PAGE, template, numbers)
-    template = "up to {light_max} times Redis' CPU time, new connections {login_max},"
+    yield Sentence(BENCHMARK_PAGE, "the ratio ranges from {login_min} to {login_max}.", numbers)
+    template = (
+        "up to {light_max} times Redis' CPU time, new connections {login_min} to {login_max},"
+    )
     yield Sentence("README.md", template, numbers, needs_note=False)
 
 
 def _publish(results: SectionResults) -> Iterator[Publication]:
-    for name, heading, is_pipelined in (
-        ("settings", "µs without pipelining", False),
-        ("settings-pipelined", "µs with pipelining", True),
-    ):
-        cases = {
-            each.name: f"{each.name} -P {depth}"
-            for each in SCENARIOS
-            for depth in each.pipeline_depths
-            if (depth > 1) == is_pipelined
-        }
-        yield _table(name, results, heading, cases)
-    cases = {name: name for name in (*_LOGINS, *RECOVERY_STEPS)}
+    yield _scenario_table(results)
+    cases = [*_LOGINS, *RECOVERY_STEPS]
     yield _table("settings-recovery", results, "µs per connection or key", cases)
-    cases = {name: name for name in _LIGHT_LOADS}
-    yield _table("settings-light", results, "µs per second and node", cases)
-    cases = {name: name for name, (_, rate, _) in _LIGHT_LOADS.items() if rate}
+    yield _table("settings-light", results, "µs per second and node", _LIGHT_LOADS)
+    cases = [name for name, (_, rate, _) in _LIGHT_LOADS.items() if rate]
     yield _table("settings-light-latency", results, "p99 latency in µs", cases, "p99_us")
     yield from _publish_limitations(results)
 

@@ -21,6 +21,7 @@ _BATCH_REQUESTS: Final = 64
 _BATCH_BYTES: Final = 32_768
 _CONNECTIONS: Final = 4
 _END_OF_BATCH_REPLY: Final = b"+PONG\r\n"
+_ERROR_REPLY: Final = re.compile(rb"\n-(.*)\r")
 TIMEOUT_S: Final = 300.0
 
 
@@ -33,8 +34,6 @@ class WriteLoad:
     memory_per_request_bytes: int = 0
     #: How many batches go to the same keys.
     batches_per_key: int = 1
-    #: A command that is sent once, before all others.
-    setup_command: str = ""
 
 
 def incompressible_value(size: int) -> str:
@@ -52,19 +51,19 @@ def string_load(size: int, options: str = "") -> WriteLoad:
     )
 
 
-def small_collection_load(command: str, element: str, count: int, size_bytes: int = 0) -> WriteLoad:
+def small_collection_load(command: str, element: str, count: int) -> WriteLoad:
     """Return a load that creates each collection in one request. `%` is the element number."""
     return WriteLoad(
         f"{command} {command}{count}:{_KEY_GROUP_PLACEHOLDER}:{{}} "
-        f"{_repeat_element(element, count)}",
-        size_bytes,
+        f"{_repeat_element(element, count)}"
     )
 
 
-def growing_value_load(command: str, element: str, requests: int, size_bytes: int = 0) -> WriteLoad:
+def growing_value_load(command: str, element: str, requests: int) -> WriteLoad:
     """Return a load that grows many values concurrently, over several requests each."""
     return WriteLoad(
-        f"{command} growing{command}:{_KEY_GROUP_PLACEHOLDER}:{{}} {element}", size_bytes, requests
+        f"{command} growing{command}:{_KEY_GROUP_PLACEHOLDER}:{{}} {element}",
+        batches_per_key=requests,
     )
 
 
@@ -107,49 +106,11 @@ GROWING_VALUE_LOADS: Final = (
 )
 
 
-def json_document_load(items: int) -> WriteLoad:
-    item = '{"id":%,"name":"' + incompressible_value(40) + '","tags":["a","b"],"price":%.5}'
-    return WriteLoad(
-        f"JSON.SET json{items}:{_KEY_GROUP_PLACEHOLDER}:{{}} $ "
-        f"[{_repeat_element(item, items).replace(' ', ',')}]"
-    )
-
-
-INDEXED_HASH_LOAD: Final = WriteLoad(
-    f"HSET doc:{_KEY_GROUP_PLACEHOLDER}:{{}} body "
-    f"{_repeat_element(f'w%x{_BATCH_PLACEHOLDER},v%x{{}},', 5).replace(' ', '')} tag "
-    f"t{_BATCH_PLACEHOLDER} price {_BATCH_PLACEHOLDER}.{{}} rest {incompressible_value(1500)}",
-    memory_per_request_bytes=3000,
-    setup_command="FT.CREATE index PREFIX 1 doc: SCHEMA body TEXT tag TAG price NUMERIC",
-)
-TIME_SERIES_LOAD: Final = growing_value_load(
-    "TS.ADD", f"1{_BATCH_PLACEHOLDER} {{}}.5 LABELS sensor {_KEY_GROUP_PLACEHOLDER}:{{}}", 2, 700
-)
-VECTOR_SET_LOAD: Final = growing_value_load(
-    "VADD", f"FP32 {'abc?' * 768} {_BATCH_PLACEHOLDER} NOQUANT", 8
-)
-ARRAY_LOAD: Final = small_collection_load(
-    "ARINSERT", f"%{incompressible_value(30)}", 50, size_bytes=4000
-)
-SKETCH_LOADS: Final = (
-    WriteLoad(f"BF.INSERT bloom:{_KEY_GROUP_PLACEHOLDER}:{{}} CAPACITY 5000 ITEMS a b", 7000),
-    WriteLoad(f"CF.INSERT cuckoo:{_KEY_GROUP_PLACEHOLDER}:{{}} CAPACITY 16000 ITEMS a b", 16_000),
-    WriteLoad(f"CMS.INITBYDIM cms:{_KEY_GROUP_PLACEHOLDER}:{{}} 2000 5", 40_000),
-    WriteLoad(f"TOPK.RESERVE topk:{_KEY_GROUP_PLACEHOLDER}:{{}} 50 200 7 0.9", 11_000),
-    small_collection_load("TDIGEST.CREATE", "", 0, size_bytes=2000),
-)
-
-
 class LoadWriter:
     """A client that sends a load in several pipelines, and raises CallError on an error reply."""
 
-    def __init__(
-        self, port: int, load: WriteLoad, first_batch: int = 0, *, allowed_error: str | None
-    ) -> None:
+    def __init__(self, port: int, load: WriteLoad) -> None:
         self._load = load
-        self._error_reply_pattern = re.compile(
-            rb"\n-(?!%b)(.*)\r" % allowed_error.encode() if allowed_error else rb"\n-(.*)\r"
-        )
         request_bytes = len(encode(load.request_template.split()))
         self._requests_per_batch = max(1, min(_BATCH_REQUESTS, _BATCH_BYTES // request_bytes))
         self._round_bytes = (
@@ -165,11 +126,7 @@ class LoadWriter:
         self._connections = [
             RespConnection(connect(HOST, port, TIMEOUT_S)) for _ in range(_CONNECTIONS)
         ]
-        self.next_batch_number = first_batch
-        self.request_count = 0
-        if load.setup_command:
-            self._connections[0].send(load.setup_command.split(), ["PING"])
-            self._read_replies(self._connections[0])
+        self.next_batch_number = 0
 
     def close(self) -> None:
         for wire in self._connections:
@@ -189,16 +146,10 @@ class LoadWriter:
             self.next_batch_number += 1
         for wire in self._connections:
             self._read_replies(wire)
-        self.request_count += _CONNECTIONS * self._requests_per_batch
 
     def send_bytes(self, size_bytes: float) -> None:
         """Write about this much data."""
         for _ in range(int(size_bytes // self._round_bytes) + 1):
-            self.send_round()
-
-    def send_requests(self, count: int) -> None:
-        """Send at least this many requests."""
-        for _ in range(-(-count // (_CONNECTIONS * self._requests_per_batch))):
             self.send_round()
 
     def overwrite_until(self, is_done: Callable[[], bool]) -> None:
@@ -214,5 +165,5 @@ class LoadWriter:
         replies = b"\n"
         while not replies.endswith(_END_OF_BATCH_REPLY):
             replies += wire.receive_bytes()
-        if error := self._error_reply_pattern.search(replies):
+        if error := _ERROR_REPLY.search(replies):
             raise CallError(error[1].decode())

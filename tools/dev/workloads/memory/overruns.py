@@ -82,30 +82,25 @@ def _replicate_large_value(trial: TrialServer) -> None:
     trial.call("GET", "large")
 
 
-FIELD_TTLS: Final = peak_memory_case(
-    "Hashes with field TTLs", partial(_fill_with_field_ttls, "allkeys-lru")
-)
-PIPELINED_BITMAPS: Final = peak_memory_case(
-    "A client pipelines 1 MB bitmaps and disconnects",
-    partial(_write_and_disconnect, socket.SHUT_RDWR),
-)
-LARGE_VALUE: Final = peak_memory_case(
-    "One value of a fifth of the limit, with an AOF and a replica",
-    _replicate_large_value,
-    in_flight=0.2,
-)
 BENCHMARKS: Final = (
     peak_memory_case("A replica stops reading", _stall_replica),
-    FIELD_TTLS,
+    peak_memory_case("Hashes with field TTLs", partial(_fill_with_field_ttls, "allkeys-lru")),
     peak_memory_case(
         "Hashes with field TTLs, without eviction", partial(_fill_with_field_ttls, "noeviction")
     ),
     peak_memory_case("Client-side caching tracks many keys", _grow_tracking_table),
-    PIPELINED_BITMAPS,
+    peak_memory_case(
+        "A client pipelines 1 MB bitmaps and disconnects",
+        partial(_write_and_disconnect, socket.SHUT_RDWR),
+    ),
     peak_memory_case(
         "A client pipelines 1 MB bitmaps and half-closes its connection",
         partial(_write_and_disconnect, socket.SHUT_WR),
     ),
     peak_memory_case("Values of 500 KB replace small keys", _write_faster_than_eviction),
-    LARGE_VALUE,
+    peak_memory_case(
+        "One value of a fifth of the limit, with an AOF and a replica",
+        _replicate_large_value,
+        in_flight=0.2,
+    ),
 )

@@ -10,8 +10,8 @@ from typing import Final
 from attrs import frozen
 
 from clustrio.node.cluster_client.nodes import parse_info_fields
-from clustrio.tools.common.wire import CallError, LocalConnection
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
+from clustrio.tools.common.wire import LocalConnection
+from clustrio.tools.local.server_process import ServerProcess, StartError
 from clustrio.tools.local.shape import HOST
 
 from .loads import TIMEOUT_S, LoadWriter, WriteLoad
@@ -23,12 +23,6 @@ _SERVER_OPTIONS: Final = ("--repl-diskless-sync-delay", "0", "--maxmemory-policy
 @frozen
 class BenchmarkScale:
     maxmemory_bytes: int = 300 * MB
-    #: The size of the data in workloads without a limit.
-    keys: int = 8_000_000
-    #: The duration of continuous loads.
-    seconds: float = 20.0
-    #: Whether to enable `activedefrag` in Redis and Valkey. It saves memory, but adds latency.
-    uses_active_defrag: bool = True
 
 
 @frozen
@@ -91,37 +85,25 @@ def sampling_memory(measure: Callable[[], int]) -> Iterator[list[int]]:
         thread.join()
 
 
-def wait_until(condition: Callable[[], bool], max_wait_s: float | None = None) -> float:
-    """Poll a condition and return the elapsed seconds.
-
-    If `max_wait_s` isn't given, raise StartError after `TIMEOUT_S`.
-    """
+def wait_until(condition: Callable[[], bool]) -> None:
+    """Poll a condition, and raise StartError if it is still false after `TIMEOUT_S`."""
     started_s = time.monotonic()
-    while not condition() and time.monotonic() - started_s < (max_wait_s or float("inf")):
+    while not condition():
         if time.monotonic() - started_s > TIMEOUT_S:
             raise StartError(f"the server has not finished after {TIMEOUT_S:.0f} s")
         time.sleep(0.01)
-    return time.monotonic() - started_s
 
 
 class TrialServer(ExitStack):
     """A fresh server. Exiting the `with` block stops it, its replicas and its connections."""
 
-    def __init__(
-        self, command: Sequence[str], scale: BenchmarkScale, prefix: Sequence[str] = ()
-    ) -> None:
+    def __init__(self, command: Sequence[str], scale: BenchmarkScale) -> None:
         super().__init__()
         self.command = command
         self.scale = scale
-        self.server = self.enter_context(ServerProcess([*prefix, *command], _SERVER_OPTIONS))
+        self.server = self.enter_context(ServerProcess(command, _SERVER_OPTIONS))
         self.call = self.enter_context(closing(LocalConnection(self.server.port, TIMEOUT_S))).call
         self.baseline_bytes = anonymous_memory_bytes(self.server.pid)
-        if scale.uses_active_defrag:
-            # The default of 100 MB would tolerate waste of most of a small limit.
-            self.configure("active-defrag-ignore-bytes", "10mb")
-            # Only servers that were built with jemalloc accept this.
-            with suppress(CallError):
-                self.configure("activedefrag", "yes")
 
     def configure(self, name: str, value: str | int) -> None:
         self.call("CONFIG", "SET", name, value)
@@ -140,11 +122,8 @@ class TrialServer(ExitStack):
         """Return the memory usage above the empty server's baseline."""
         return anonymous_memory_bytes(self.server.pid) - self.baseline_bytes
 
-    def open_load_writer(self, load: WriteLoad, first_batch: int = 0) -> LoadWriter:
-        # Redis and Valkey refuse a few writes with OOM, even if they may evict any key.
-        allowed_error = None if self.command == CLUSTRIO_SERVER_COMMAND else "OOM"
-        writer = LoadWriter(self.server.port, load, first_batch, allowed_error=allowed_error)
-        return self.enter_context(closing(writer))
+    def open_load_writer(self, load: WriteLoad) -> LoadWriter:
+        return self.enter_context(closing(LoadWriter(self.server.port, load)))
 
     def has_finished_saving(self) -> bool:
         """Return whether no snapshot or rewrite is running. Raise if the last one failed."""
@@ -169,22 +148,21 @@ class TrialServer(ExitStack):
 
 
 def peak_memory_case(
-    name: str, action: Callable[[TrialServer], Mapping[str, float] | None], in_flight: float = 0
+    name: str, action: Callable[[TrialServer], None], in_flight: float = 0
 ) -> BenchmarkCase:
     """Return a case that measures the peak memory usage during `action`, and its bound.
 
     `in_flight` is the size of the largest request or reply, as a share of the limit. It may add
-    twice its own size to the peak. `action` may return additional metrics.
+    twice its own size to the peak.
     """
 
     def measure(trial: TrialServer) -> dict[str, float]:
         trial.configure("maxmemory", trial.scale.maxmemory_bytes)
         with sampling_memory(trial.bytes_above_baseline) as samples:
-            metrics = action(trial)
+            action(trial)
         limit_bytes = int(trial.info("memory")["maxmemory"])
         peak_bytes = max(*samples, peak_memory_bytes(trial.server.pid) - trial.baseline_bytes)
         return {
-            **(metrics or {}),
             "maxmemory_mb": limit_bytes / MB,
             "peak_mb": peak_bytes / MB,
             "bound_mb": (max_growth_bytes(limit_bytes) + 2 * in_flight * limit_bytes) / MB,

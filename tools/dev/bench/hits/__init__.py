@@ -1,1 +1,0 @@
-"""Measure the miss ratios of eviction policies on request traces."""

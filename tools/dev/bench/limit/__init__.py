@@ -1,1 +1,0 @@
-"""Measure whether `maxmemory` is respected, and whether background work delays clients."""
