@@ -15,7 +15,7 @@ class ClusterHistory:
         self.change_count = 0
 
     def record_event(self, description: str) -> None:
-        """Record an action that doesn't require a restart, such as slowing down a link."""
+        """Record an action that doesn't require a restart, such as injecting an error."""
         self.entries.append((monotonic(), description))
 
     def record_change(self, description: str) -> None:

@@ -118,6 +118,8 @@ def pytest_runtest_makereport(
             node_timeouts.add_to_report(report, timeline.cluster)
             if report.failed and call.excinfo is not None:
                 report.sections.append(timeline.report_section(item, call.excinfo))
+        elif report.when == "teardown":
+            timeline.on_test_ended()
     return report
 
 

@@ -1,20 +1,26 @@
 """The tests that `test_isolation.py` runs in a project of their own.
 
 Each test first checks that it can't tell what earlier tests have done, and then changes one kind of
-state.
+state. A probe runs before the first of these tests and after each of them. It always fails, and its
+report must always be the same.
 """
 
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from pprint import pformat
 from random import Random
 from typing import Any, Final
+
+import pytest
 
 from clustrio import LocalCluster, LocalSentinel, Server
 from clustrio.node.dispatch.registry import Flag, declared_commands, walk_specs
 from clustrio.tools.common.wire import CallError, LocalConnection
 from clustrio.tools.local import fault_kinds
+from clustrio.tools.local.cluster import supervisor_of
 from clustrio.tools.local.resetting import is_undone_by_reset
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ...support.generation.extremes import RULES
 from ...support.generation.grammars import GRAMMARS
@@ -37,6 +43,20 @@ _FAULT_ARGUMENTS: Final[dict[str, dict[str, Any]]] = {
     "inject_error": {"reply": "LOADING", "command": "TIME", "times": 99},
     "lose_reply": {"command": "TIME", "times": 99},
     "slow": {"latency_ms": 60_000},
+}
+#: What can be done to a cluster apart from the declared faults.
+_CLUSTER_CHANGES: Final[dict[str, Callable[[LocalCluster], object]]] = {
+    "outage": lambda cluster: cluster.disconnect(),
+    "add-node": lambda cluster: cluster.add_node(),
+    "open-slot": lambda cluster: cluster.open_slot(0, to=2),
+    "slow-clients": lambda cluster: cluster.slow(1, 60_000, peers="clients"),
+    "slow-bus": lambda cluster: (
+        cluster.slow(1, 60_000, peers=2),
+        cluster.node(1).call("PUBLISH", "news", "delayed"),
+    ),
+    "other-server": lambda cluster: cluster.restart(
+        3, server=CLUSTRIO_SERVER_COMMAND if cluster.mode == "processes" else None
+    ),
 }
 _STATE_QUERIES: Final = (
     "CONFIG GET *",
@@ -78,11 +98,10 @@ def _observe(servers: Any, *, shares_data: bool) -> list[object]:
             state.append([(*slots[:2], slots[2][1]) for slots in call("CLUSTER", "SLOTS")])
             assert b"->-" not in call("CLUSTER", "NODES")
     # Nodes notice a full disk only when they write to it.
-    assert not (
-        servers._has_full_disk
-        if isinstance(servers, Server)
-        else getattr(servers, "_full_disk_node_indexes", None)
-    )
+    if isinstance(servers, Server):
+        assert not servers._has_full_disk
+    elif isinstance(servers, LocalCluster):
+        assert not supervisor_of(servers).full_disk_node_indexes
     return state
 
 
@@ -133,8 +152,10 @@ def _inject(servers: Any, name: str) -> None:
 def changes_of(kind: str) -> list[str]:
     """Return the names of the changes for "server", "cluster" or "sentinel"."""
     interface = fault_kinds.SERVER if kind == "server" else fault_kinds.CLUSTER
-    faults = ["kill", "pause"] if kind == "sentinel" else [*fault_kinds.faults_of(interface)]
-    return ["commands", *_REQUESTS, *faults, *(["outage"] if kind == "cluster" else [])]
+    faults = [*fault_kinds.faults_of(interface)]
+    if kind == "sentinel":
+        faults = [name for name in faults if hasattr(LocalSentinel, name)]
+    return ["commands", *_REQUESTS, *faults, *(_CLUSTER_CHANGES if kind == "cluster" else ())]
 
 
 def check_and_change(servers: Any, loaded_keys: list[str], change: str) -> None:
@@ -147,13 +168,40 @@ def check_and_change(servers: Any, loaded_keys: list[str], change: str) -> None:
         assert client.append("item", "!") == (5 if loaded_keys else 1)
     if change == "commands":
         _send_harmless_commands(servers)
-    elif change == "outage":
-        servers.disconnect()
+    elif change in _CLUSTER_CHANGES:
+        _CLUSTER_CHANGES[change](servers)
     elif change in _REQUESTS:
         for connection in _connections(servers):
             for request in _REQUESTS[change]:
                 # Replicas reject writes.
                 with suppress(CallError):
                     connection.call(*request)
-    elif change != "nothing":
+    else:
         _inject(servers, change)
+
+
+def probe(servers: Any, loaded_keys: list[str]) -> None:
+    """Use the servers and their faults, and then fail with everything that was observed."""
+    seen = _observe(servers, shares_data=bool(loaded_keys))
+    ports = _ports(servers)
+    with closing(LocalConnection(ports[:2][-1], 30)) as subscriber, servers.client() as client:
+        subscriber.call("SUBSCRIBE", "probe")
+        with closing(LocalConnection(ports[0], 30)) as publisher:
+            publisher.call("PUBLISH", "probe", "hello")
+        seen += [subscriber.read(), client.get("item"), client.incr("written")]
+        if not isinstance(servers, LocalSentinel):
+            with servers.lose_reply(command="INCRBY"):
+                seen.append(client.incr("written"))
+            client.expire("written", 3600)
+            servers.advance_clock("1h")
+            seen.append(client.exists("written"))
+    if isinstance(servers, LocalCluster):
+        seen += [(node.node_id, node.is_clustrio) for node in servers]
+        servers.migrate(0, to=2)
+        servers.failover("replica:2", "TAKEOVER")
+        servers.wait_for_ok()
+        # The new ID must only depend on the seed, or the report's seed couldn't repeat a failure.
+        seen.append(servers.wipe(3).node_id)
+    elif isinstance(servers, LocalSentinel):
+        seen += [servers.primary.name, servers.sentinels[0].call("SENTINEL", "CONFIG", "GET", "*")]
+    pytest.fail(f"the probe has finished\n{pformat(seen)}", pytrace=False)

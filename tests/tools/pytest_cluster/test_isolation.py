@@ -1,7 +1,10 @@
 """No test can affect the next one through the fixtures' servers, whatever their scope."""
 
+import json
 import re
+from collections import Counter
 from pathlib import Path
+from random import Random
 from typing import Final
 
 import _pytest
@@ -15,7 +18,7 @@ pytestmark = pytest.mark.slow
 PROJECT: Final = """
 import pytest
 from clustrio import factories
-from clustrio.tests.tools.pytest_cluster.leaks import check_and_change
+from clustrio.tests.tools.pytest_cluster.leaks import check_and_change, probe
 from clustrio.tools.pytest_cluster import sentinels
 
 redis_cluster_proc = factories.redis_cluster_proc(2, 1, mode={mode!r}, node_timeout_ms=60_000)
@@ -28,26 +31,60 @@ def loaded_keys(redis_{kind}_proc):
         assert redis_{kind}_proc.client().set(key, "book", nx=True)
     return keys
 
-@pytest.mark.parametrize("change", {changes!r})
-def test_change(loaded_keys, redis_{kind}_proc, {client}, change):
-    check_and_change(redis_{kind}_proc, loaded_keys, change)
+@pytest.mark.parametrize("step", {steps!r})
+def test_step(loaded_keys, redis_{kind}_proc, {client}, step):
+    if step.startswith("probe"):
+        probe(redis_{kind}_proc, loaded_keys)
+    else:
+        check_and_change(redis_{kind}_proc, loaded_keys, step)
+"""
+RECORD_REPORTS: Final = """
+import json
+
+def pytest_runtest_logreport(report):
+    if report.failed:
+        text = "\\n".join([report.longreprtext, *map("\\n".join, report.sections)])
+        with open("reports.jsonl", "a", encoding="utf-8") as file:
+            print(json.dumps([report.head_line, text]), file=file)
 """
 #: The changes that CI makes to a cluster. The nightly run makes all of them.
 FEW_CHANGES: Final = ["commands", "function", "advance_clock", "outage", "hidden-config", "kill"]
+_EVENT_TIME_PATTERN: Final = re.compile(r"^ *\+[\d.]+ s  ", re.MULTILINE)
 
 
 def run_changes(
-    pytester: pytest.Pytester, kind: str, mode: str | None, fixture: str, changes: list[str]
+    pytester: pytest.Pytester,
+    kind: str,
+    mode: str | None,
+    fixture: str,
+    changes: list[str],
+    seed: int,
 ) -> None:
-    has_data = fixture == "session-data"
-    changes = [*changes, "nothing"]
+    steps = ["probe-first"]
+    for change in Random(seed).sample(changes, len(changes)):
+        steps += [change, f"probe-after-{change}"]
     client = "redis_client" if kind == "server" else f"redis_{kind}"
     scope = fixture.partition("-")[0]
-    keys = ["item"] if has_data else []
+    keys = ["item"] if fixture == "session-data" else []
+    pytester.makeconftest(RECORD_REPORTS)
     pytester.makepyfile(
-        PROJECT.format(kind=kind, mode=mode, scope=scope, keys=keys, changes=changes, client=client)
+        PROJECT.format(kind=kind, mode=mode, scope=scope, keys=keys, steps=steps, client=client)
     )
-    pytester.runpytest_subprocess("-x").assert_outcomes(passed=len(changes))
+    result = pytester.runpytest_subprocess("--tb=short", "--no-summary")
+    reports = {}
+    for name, text in map(json.loads, (pytester.path / "reports.jsonl").read_bytes().splitlines()):
+        # Nodes report concurrent events in any order.
+        reports[name] = Counter(_EVENT_TIME_PATTERN.sub("", text).splitlines())
+    first = reports["test_step[probe-first]"]
+    assert "the probe has finished" in first
+    assert ("node 4 takes over from node 2" in first) == (kind == "cluster")
+    differences = [
+        f"{name}: {[*(report - first)]} instead of {[*(first - report)][:5]}"
+        for name, report in reports.items()
+        if report != first
+    ]
+    assert not differences, "\n".join(differences)
+    result.assert_outcomes(passed=len(changes), failed=len(changes) + 1)
 
 
 @pytest.mark.ci_cases("server-None-function", "server-None-session-data")
@@ -57,18 +94,18 @@ def run_changes(
     [("server", None), ("cluster", "threads"), ("cluster", "processes"), ("sentinel", None)],
 )
 def test_no_change_reaches_the_next_test(
-    pytester: pytest.Pytester, kind: str, mode: str | None, fixture: str
+    pytester: pytest.Pytester, kind: str, mode: str | None, fixture: str, seed: int
 ) -> None:
-    run_changes(pytester, kind, mode, fixture, changes_of(kind))
+    run_changes(pytester, kind, mode, fixture, changes_of(kind), seed)
 
 
 @pytest.mark.parametrize(
     ("mode", "fixture"), [("threads", "session-data"), ("processes", "session")]
 )
 def test_common_changes_to_a_cluster_do_not_reach_the_next_test(
-    pytester: pytest.Pytester, mode: str, fixture: str
+    pytester: pytest.Pytester, mode: str, fixture: str, seed: int
 ) -> None:
-    run_changes(pytester, "cluster", mode, fixture, FEW_CHANGES)
+    run_changes(pytester, "cluster", mode, fixture, FEW_CHANGES, seed)
 
 
 SHARED_DATA: Final = """
