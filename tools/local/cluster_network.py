@@ -135,9 +135,9 @@ class Network:
         if self._supervisor.relay is None:
             return
         if b is None:
-            for index in self._endpoints_on_side(self.all_endpoints if a is None else a):
-                self.relay.set_rejecting_firewall(index, is_on=False)
-                self.relay.set_node_down(index, is_on=False)
+            self.relay.stop_refusing(
+                self._endpoints_on_side(self.all_endpoints if a is None else a)
+            )
         if a is None:
             self.relay.update_link_faults(LinkFaults.heal_all)
             return

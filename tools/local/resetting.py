@@ -9,8 +9,9 @@ import contextlib
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from ...node.cluster_client.nodes import parse_info_fields
+from ...node.cluster_client.nodes import parse_info_fields, parse_nodes
 from ..common.wire import CallError, LocalConnection
+from .shape import NodePlan
 from .system_load import timeout_scale_factor
 
 SCRIPT_RESET_REQUESTS: Final = ("SCRIPT FLUSH SYNC", "FUNCTION FLUSH SYNC")
@@ -39,6 +40,7 @@ _HARMLESS_COMMANDS: Final = frozenset(
     cluster|countkeysinslot cluster|getkeysinslot cluster|info cluster|keyslot cluster|links
     cluster|myid cluster|myshardid cluster|nodes cluster|replicas cluster|shards cluster|slots
     ft.aggregate ft.info ft.search ft._list
+    ping select wait client|id command|info
     """.split()  # noqa: SIM905
 )
 #: A reset undoes these commands, but restoring the keys doesn't.
@@ -98,11 +100,11 @@ def _call_all(connections: Sequence[LocalConnection], *requests: str) -> list[li
     return [[connection.read() for _ in requests] for connection in connections]
 
 
-def _executed_commands(call: Call) -> Iterator[tuple[str, int, list[str], bool]]:
+def _executed_commands(call: Call, stats: bytes) -> Iterator[tuple[str, int, list[str], bool]]:
     """Yield the name, calls and categories of each relevant command, and whether it is undone."""
     calls = {
         name.removeprefix("cmdstat_"): int(fields.partition(",")[0].removeprefix("calls="))
-        for name, fields in parse_info_fields(call("INFO", "commandstats").decode()).items()
+        for name, fields in parse_info_fields(stats.decode()).items()
     }
     if calls.pop(_MARKER_COMMAND, 0):
         calls.pop("config|resetstat", None)
@@ -122,7 +124,8 @@ def count_changes(ports: Sequence[int], password: str | None, own: object) -> Ch
         for port in ports:
             with _connect(port, password) as connection:
                 call: Call = connection.call
-                for name, calls, categories, is_undone in _executed_commands(call):
+                command_stats = call("INFO", "commandstats")
+                for name, calls, categories, is_undone in _executed_commands(call, command_stats):
                     if not is_undone or name in _DESTRUCTIVE_COMMANDS:
                         other_count += calls
                     elif "write" in categories or name == "script|load":
@@ -139,9 +142,16 @@ def count_changes(ports: Sequence[int], password: str | None, own: object) -> Ch
 
 
 def reset_with_commands(
-    ports: Sequence[int], password: str | None, *, keeps_idle_clients: bool = True
+    ports: Sequence[int],
+    password: str | None,
+    *,
+    keeps_idle_clients: bool = True,
+    plans: Sequence[NodePlan] = (),
 ) -> bool:
-    """Remove the clients, data and statistics of some nodes. Return False if they must restart."""
+    """Remove the clients, data and statistics of some nodes. Return False if they must restart.
+
+    plans: for the nodes of a cluster, the roles and slots that they must still have.
+    """
     try:
         with contextlib.ExitStack() as stack:
             connections = [stack.enter_context(_connect(port, password)) for port in ports]
@@ -150,16 +160,31 @@ def reset_with_commands(
             for call, (own_id, client_list) in zip(calls, clients, strict=True):
                 for each in client_ids(client_list, only_busy=keeps_idle_clients) - {own_id}:
                     call("CLIENT", "KILL", "ID", each)
-            executed = [each for call in calls for each in _executed_commands(call)]
-            if not all(is_undone for _, _, _, is_undone in executed):
-                return False
-            has_scripts = any("scripting" in categories for _, _, categories, _ in executed)
-            if not all(_delete_data(call, has_scripts=has_scripts) for call in calls):
-                return False
+            cluster_requests = ("CLUSTER INFO", "CLUSTER NODES") if plans else ()
+            states = _call_all(
+                connections, "INFO commandstats", "INFO keyspace", "ROLE", *cluster_requests
+            )
+            for plan, (*_, info, nodes) in zip(plans, states, strict=False):
+                if not _is_as_planned(plan, plans, info, nodes):
+                    return False
+            for call, (stats, keyspace, role, *_) in zip(calls, states, strict=True):
+                if not _delete_data(call, stats, keyspace, role):
+                    return False
             _call_all(connections, *STATISTICS_RESET_REQUESTS, _MARKER_COMMAND.replace("|", " "))
     except OSError, CallError:
         return False
     return True
+
+
+def _is_as_planned(plan: NodePlan, plans: Sequence[NodePlan], info: bytes, nodes: bytes) -> bool:
+    """Return whether CLUSTER INFO and CLUSTER NODES show a healthy node in its original role."""
+    lines = parse_nodes(nodes.decode())
+    if b"cluster_state:ok" not in info or lines.keys() != {each.node_id for each in plans}:
+        return False
+    own = lines[plan.node_id]
+    primary_id = None if plan.primary_index is None else plans[plan.primary_index].node_id
+    is_resharding = own.migrating or own.importing
+    return own.primary_id == primary_id and own.slots == plan.slot_set and not is_resharding
 
 
 def client_ids(client_list: bytes, *, only_busy: bool) -> set[int]:
@@ -180,13 +205,21 @@ def client_ids(client_list: bytes, *, only_busy: bool) -> set[int]:
     return ids
 
 
-def _delete_data(call: Call, *, has_scripts: bool) -> bool:
-    """Delete a node's keys and scripts. Return False if its replicas don't follow in time."""
-    role = call("ROLE")
+def _delete_data(call: Call, stats: bytes, keyspace: bytes, role: list[Any]) -> bool:
+    """Delete a node's keys and scripts. Return False if it must restart instead."""
+    used_categories = set()
+    for _, _, categories, is_undone in _executed_commands(call, stats):
+        if not is_undone:
+            return False
+        used_categories.update(categories)
+    has_scripts = "scripting" in used_categories
     if role[0] != b"master":
         # Scripts aren't replicated.
         if has_scripts:
             call("SCRIPT", "FLUSH", "SYNC")
+        return bool(role[3] == b"connected")
+    # After a write, a replica may still have a key that the primary has already deleted.
+    if not (has_scripts or "write" in used_categories or b":keys=" in keyspace):
         return True
     for request in ("FLUSHALL SYNC", *(SCRIPT_RESET_REQUESTS if has_scripts else ())):
         call(*request.split())
