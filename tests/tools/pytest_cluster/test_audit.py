@@ -110,8 +110,15 @@ async def under_lock(r):
     async with r.lock("lock", timeout=600):
         return await _increment(r)
 
-async def under_lease(r):
-    return await r.set("lock", 1, nx=True, ex=600) and await _increment(r)
+async def under_own_lock(r):
+    if await r.set("lock", 1, nx=True, ex=600) and await _increment(r):
+        return await r.unlink("lock")
+
+async def race_with_idempotency_key(r):
+    await r.hset("account", "n", 1)
+    if await r.set("request:1", 1, nx=True, ex=600):
+        value = int(await r.hget("account", "n"))
+        return await r.hset("account", "n", value + 1) == 0
 
 async def cache_fill(r):
     return await r.get("page") or await r.set("page", "text", ex=600)
@@ -196,9 +203,9 @@ async def hash_tags(r):
     return await r.mget("n", "{n}:other") and await r.delete("n", "other")
 """
 CORRECT_EXAMPLES: Final = """
-    under_lock under_lease cache_fill atomic_batches writes_before_reads recorded_removal hash_tags
+    under_lock under_own_lock cache_fill atomic_batches writes_before_reads recorded_removal
     ttl_refresh ttl_in_transaction moved_item item_in_another_collection registered_script
-    watch_loop hash_fill saved_object
+    watch_loop hash_fill saved_object hash_tags
 """
 EXAMPLE_TESTS: Final = """
 import inspect, os, app, pytest, redis.asyncio
@@ -243,9 +250,10 @@ def test_only_wrong_examples_are_reported(pytester: pytest.Pytester, client: str
         ("Suspected", "RACE", "race_on_peek"),
         ("Suspected", "RACE", "race_through_helpers"),
         ("Suspected", "RACE", "race_through_library"),
+        ("Suspected", "RACE", "race_with_idempotency_key"),
         ("Suspected", "TTL GAP", "ttl_gap"),
     ]
-    result.assert_outcomes(failed=2, passed=33)
+    result.assert_outcomes(failed=2, passed=34)
     for name in CORRECT_EXAMPLES.split():
         assert re.search(rf"\[{name}\] ~*PASSED", output)
     inventory = output.partition("4 lines wouldn't work on a cluster")[2].partition("one-slot")[0]
