@@ -3,12 +3,15 @@
 import json
 import re
 from collections import Counter
+from itertools import cycle, islice
 from pathlib import Path
 from random import Random
 from typing import Final
 
 import _pytest
 import pytest
+
+from clustrio.tools.local.fault_kinds import FAULT_KINDS
 
 from .leaks import changes_of
 
@@ -106,6 +109,61 @@ def test_common_changes_to_a_cluster_do_not_reach_the_next_test(
     pytester: pytest.Pytester, mode: str, fixture: str, seed: int
 ) -> None:
     run_changes(pytester, "cluster", mode, fixture, FEW_CHANGES, seed)
+
+
+LONG_SUITE: Final = """
+import gc, json, statistics, sys, time, pytest
+from clustrio import factories
+from clustrio.tests.leaks.probe import measure
+from clustrio.tests.tools.pytest_cluster.leaks import check_and_change
+from clustrio.tools.pytest_cluster import sentinels
+
+redis_cluster_proc = factories.redis_cluster_proc(2, 1, mode="threads", node_timeout_ms=60_000)
+redis_sentinel_proc = sentinels.redis_sentinel_proc(1, 1, down_after_ms=60_000)
+times = []
+
+@pytest.mark.parametrize("step", {steps!r})
+def test_step(redis_{kind}_proc, {client}, step):
+    times.append(time.process_time())
+    if step == "measure":
+        usage = measure() | {{"blocks": sys.getallocatedblocks()}}
+        modules = (str(type(each).__module__) for each in gc.get_objects())
+        usage["own_objects"] = sum(each.startswith(("clustrio", "redis")) for each in modules)
+        usage["cpu_s"] = statistics.median(b - a for a, b in zip(times, times[1:]))
+        times.clear()
+        with open("usage.jsonl", "a", encoding="utf-8") as file:
+            print(json.dumps(usage), file=file)
+    elif step == "ordinary":
+        assert {client}.incr("visits") == 1
+    else:
+        check_and_change(redis_{kind}_proc, [], step)
+"""
+#: The growth that is allowed in 200 tests. pytest itself keeps about 40 blocks for each test.
+_GROWTH_MAX: Final = {"blocks": 200 * 60, "own_objects": 50, "descriptors": 2, "threads": 0}
+
+
+@pytest.mark.nightly
+@pytest.mark.posix
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("kind", ["server", "cluster", "sentinel"])
+def test_nothing_grows_in_a_suite_of_500_tests(pytester: pytest.Pytester, kind: str) -> None:
+    faults = cycle(name for name in changes_of(kind) if name in FAULT_KINDS)
+    steps = []
+    for _ in range(5):
+        for fault in islice(faults, 20):
+            steps += [fault, *["ordinary"] * 4]
+        steps[-1] = "measure"
+    client = "redis_client" if kind == "server" else f"redis_{kind}"
+    pytester.makepyfile(LONG_SUITE.format(kind=kind, steps=steps, client=client))
+    pytester.runpytest_subprocess("-xq").assert_outcomes(passed=500)
+    usages = [*map(json.loads, (pytester.path / "usage.jsonl").read_bytes().splitlines())]
+    # Two measurements each, because a connection may be about to close.
+    early = {name: max(each[name] for each in usages[:2]) for name in usages[0]}
+    late = {name: min(each[name] for each in usages[-2:]) for name in usages[0]}
+    for name, growth_max in _GROWTH_MAX.items():
+        assert late[name] - early[name] <= growth_max, usages
+    # Even CPU time varies with the machine's load.
+    assert late["cpu_s"] < 2 * early["cpu_s"], usages
 
 
 SHARED_DATA: Final = """
