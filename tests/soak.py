@@ -43,7 +43,7 @@ JOBS: Final[Mapping[str, str]] = {
     "forks at rare events": "-m clustrio.tools sim cluster --runs 40 --forks 4 --seed {seed}0000",
     "the model of data histories": f"{_PYTEST} -n 0 --full-model --timeout 3600 "
     "tests/slots/history_model",
-    "chaos on a real cluster": "-m clustrio.tools chaos run --seed {seed}",
+    "chaos on a real cluster": "-m clustrio.tools chaos run --no-like-redis --seed {seed}",
     "crashes": f"{_PYTEST} --crash-rounds 20 tests/crash",
     "broken input": f"{_PYTEST} --fuzz-inputs 20000 --snapshots 1000 tests/fuzz",
     "comparison with redis-server": f"{_PYTEST} --differential-steps 40000 tests/differential",

@@ -24,6 +24,7 @@ from clustrio.tools.dev.docs.collect import (
 from clustrio.tools.dev.docs.examples import read_examples, record_transcript
 from clustrio.tools.dev.docs.status import Navigation, page_statuses
 from clustrio.tools.dev.gen import differences
+from clustrio.tools.local.cluster_access import TARGET_KINDS
 
 from ..support.servers import start_clustrio
 
@@ -85,10 +86,10 @@ def test_chaos_reference_mentions_every_setting_of_a_plan() -> None:
     names |= {
         *plan.FAULT_DEFAULTS,
         *plan.WORKLOAD_DESCRIPTIONS,
-        *plan.TARGET_KINDS_WITHOUT_NUMBER,
-        *plan.TARGET_KINDS_WITH_NUMBER,
+        *plan.GROUP_TARGETS,
+        *TARGET_KINDS,
     }
-    assert [name for name in sorted(names) if not re.search(rf"`\[?{name}(:N|\])?`", text)] == []
+    assert not [name for name in names if not re.search(rf"`\[?{name}(:[A-Z]+|\])?`", text)]
 
 
 def test_command_reference_shows_syntax_summary_and_example() -> None:

@@ -164,7 +164,7 @@ def _add_compare_arguments(comparison: argparse.ArgumentParser) -> None:
     )
     _add_result_file_options(comparison)
     _add_plan_override_options(comparison)
-    comparison.set_defaults(run=_compare_servers)
+    comparison.set_defaults(run=_compare_servers, like_redis=False)
 
 
 def _add_durability_arguments(parser: argparse.ArgumentParser) -> None:
@@ -204,9 +204,9 @@ def _add_plan_override_options(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--like-redis",
-        action="store_true",
-        help="fail as Redis does, without Clustrio's fast failover, atomic migrations and "
-        "safeguards",
+        action=argparse.BooleanOptionalAction,
+        help="whether to fail as Redis does, without Clustrio's fast failover, atomic migrations "
+        "and safeguards; by default, 'run' follows the plan, and 'compare' keeps these features",
     )
 
 
@@ -265,7 +265,9 @@ def _apply_plan_overrides(plan: Plan, options: argparse.Namespace) -> Plan:
         plan = evolve(plan, node_timeout_ms=options.node_timeout, options=directives)
     if options.duration is not None:
         plan = with_duration(plan, options.duration)
-    return evolve(plan, like_redis=plan.like_redis or options.like_redis)
+    if options.like_redis is not None:
+        plan = evolve(plan, like_redis=options.like_redis)
+    return plan
 
 
 def _select_plan(options: argparse.Namespace) -> Plan:

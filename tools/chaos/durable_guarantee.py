@@ -107,6 +107,7 @@ def plan_for_scenario(fault: str) -> Plan:
         workloads=_WORKLOADS,
         faults=faults,
         guarantees=_GUARANTEES,
+        like_redis=False,
     )
 
 
@@ -117,6 +118,7 @@ def random_plan(seed: int) -> Plan:
         replicas=1 + seed % 2,
         options=DURABLE_SERVER_CONFIG,
         guarantees=_GUARANTEES,
+        like_redis=False,
     )
 
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from attrs import Factory, evolve, frozen
 
+from ..local.cluster_access import TARGET_FORMS, TARGET_PATTERN
 from ..local.fault_kinds import PLANS, FaultSetting, faults_of
 
 WORKLOAD_DESCRIPTIONS: Final[Mapping[str, str]] = {
@@ -33,9 +34,8 @@ MISSING_OTHER_SIDE_HINTS: Final[Mapping[str, str]] = {
     "migrate": 'name the receiving primary, as in peers = "primary:2"',
 }
 UNTARGETED_FAULTS: Final = ("ring",)
-#: The possible targets; `:N` is the number of a node or shard.
-TARGET_KINDS_WITH_NUMBER: Final = ("node", "primary", "replica")
-TARGET_KINDS_WITHOUT_NUMBER: Final = (
+#: The targets that plans have in addition to those of `LocalCluster.node()`.
+GROUP_TARGETS: Final = (
     "all",
     "primaries",
     "replicas",
@@ -131,7 +131,7 @@ class Plan:
     guarantees: Guarantees = Guarantees()
     operation_timeout_ms: int = 1000
     #: See the argument of `LocalCluster`.
-    like_redis: bool = False
+    like_redis: bool = True
 
     @property
     def scheduled_node_timeout_ms(self) -> int:
@@ -252,23 +252,20 @@ def _parse_tables(value: object, where: str) -> list[_PlanTable]:
 
 
 def _parse_targets(value: object, where: str) -> tuple[str, ...]:
-    selectors = [value] if isinstance(value, str) else value
+    selectors = [value] if isinstance(value, str | int) else value
     if not isinstance(selectors, list) or not selectors:
         raise BadPlanError(f"{where}: expected a target or a list of targets, got {value!r}")
     return tuple(_parse_target(selector, where) for selector in selectors)
 
 
 def _parse_target(value: object, where: str) -> str:
-    selector = _parse_string(value, where)
-    kind, colon, number = selector.partition(":")
-    if selector in TARGET_KINDS_WITHOUT_NUMBER or (
-        colon and kind in TARGET_KINDS_WITH_NUMBER and number.isdigit()
-    ):
+    selector = f"node:{value}" if isinstance(value, int) else _parse_string(value, where)
+    if selector in GROUP_TARGETS or TARGET_PATTERN.fullmatch(selector):
         return selector
-    known = ", ".join(
-        [*(f"{each}:N" for each in TARGET_KINDS_WITH_NUMBER), *TARGET_KINDS_WITHOUT_NUMBER]
+    raise BadPlanError(
+        f"{where}: unknown target {value!r}; use a node's number, {TARGET_FORMS}, or one of: "
+        + ", ".join(GROUP_TARGETS)
     )
-    raise BadPlanError(f"{where}: unknown target {selector!r}; choose from: {known}")
 
 
 def _parse_server_config(value: object, where: str) -> dict[str, str]:
@@ -442,7 +439,7 @@ def _check_targets(plan: Plan) -> None:
         for selector in (*fault.targets, *fault.peers):
             kind, _, index = selector.partition(":")
             limit = count if kind == "node" else plan.primaries
-            if index and not 1 <= int(index) <= limit:
+            if kind != "key" and index and not 1 <= int(index) <= limit:
                 raise BadPlanError(
                     f"plan.fault[{number}]: there is no {selector}; the cluster only has {limit}"
                 )

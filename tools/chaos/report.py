@@ -6,12 +6,12 @@ from typing import Final
 
 import attrs
 
+from ..local.links import CLIENTS_ENDPOINT_INDEX
 from .checkers.availability import MIN_GAP_MS, AvailabilityGap
 from .checkers.fault_effects import FaultEffect
 from .checkers.loss_windows import PARTITION_FAULTS
 from .history import FaultSpan, History, node_name, plan_to_dict
 from .plan import Guarantees, Plan
-from .targets import CLIENTS_PSEUDO_NODE_INDEX
 from .verdict import RunStats, Verdict
 
 LISTED_FINDINGS_MAX: Final = 12
@@ -22,7 +22,7 @@ _TOLERANCE_LABELS: Final = {"none": "none", "expected": "if explained", "any": "
 
 def format_node_names(nodes: Iterable[int]) -> str:
     return ", ".join(
-        "clients" if node == CLIENTS_PSEUDO_NODE_INDEX else node_name(node) for node in nodes
+        "clients" if node == CLIENTS_ENDPOINT_INDEX else node_name(node) for node in nodes
     )
 
 

@@ -1,77 +1,55 @@
-"""Resolves the symbolic targets of a fault to nodes, based on their current roles."""
+"""The targets that only plans have, such as `majority`. `LocalCluster.node()` resolves the rest."""
 
 import random
 from collections.abc import Sequence
-from typing import Final, Protocol
 
-from .plan import BadPlanError, Plan
+from ..local.cluster import LocalCluster
+from ..local.cluster_network import CLIENTS_PARTITION_SIDE
+from ..local.node import Node
 
-#: Stands for the clients in lists of nodes.
-CLIENTS_PSEUDO_NODE_INDEX: Final = -1
-
-
-class Roles(Protocol):
-    """Provides the current roles of the nodes."""
-
-    def primary_of_shard(self, shard: int) -> int:
-        """Return the current or last known primary of a shard."""
-
-    def replicas_of_shard(self, shard: int) -> list[int]: ...
+#: A node, or "clients".
+Target = Node | str
 
 
 def resolve_targets(
     selectors: Sequence[str],
-    plan: Plan,
-    roles: Roles,
+    cluster: LocalCluster,
     rng: random.Random,
-    without: Sequence[int] = (),
-) -> list[int]:
-    """Resolve targets to node indexes or `CLIENTS_PSEUDO_NODE_INDEX`.
-
-    The target "others" means all except `without`.
-    """
-    found: list[int] = []
-    for selector in selectors:
-        for node in _resolve_target(selector, plan, roles, rng, without):
-            if node not in found:
-                found.append(node)
-    return found
+    without: Sequence[Target] = (),
+) -> list[Target]:
+    """Return the current targets, or raise LocalServerError. "others" excludes `without`."""
+    groups = [_resolve_target(selector, cluster, rng, without) for selector in selectors]
+    return list(dict.fromkeys(target for group in groups for target in group))
 
 
 def _resolve_target(
-    selector: str, plan: Plan, roles: Roles, rng: random.Random, without: Sequence[int]
-) -> list[int]:
-    kind, _, text = selector.partition(":")
-    number = int(text or 1) - 1
-    shards = range(plan.primaries)
-    every_node = list(range(plan.primaries * (1 + plan.replicas)))
-    match kind:
-        case "node":
-            return [number]
-        case "primary":
-            return [roles.primary_of_shard(number)]
-        case "replica":
-            return roles.replicas_of_shard(number)[:1]
-        case "all":
-            return every_node
-        case "others":
-            return [node for node in every_node if node not in without]
+    selector: str, cluster: LocalCluster, rng: random.Random, without: Sequence[Target]
+) -> Sequence[Target]:
+    shards = range(1, cluster.primaries + 1)
+    majority = len(shards) // 2 + 1
+    match selector:
         case "clients":
-            return [CLIENTS_PSEUDO_NODE_INDEX]
+            return [CLIENTS_PARTITION_SIDE]
+        case "all":
+            return cluster.nodes
+        case "others":
+            return [node for node in cluster if node not in without]
         case "primaries":
-            return [roles.primary_of_shard(shard) for shard in shards]
+            return [cluster.node(f"primary:{shard}") for shard in shards]
         case "replicas":
-            return [node for shard in shards for node in roles.replicas_of_shard(shard)]
+            primaries = _resolve_target("primaries", cluster, rng, without)
+            by_shard = sorted(cluster, key=lambda node: node.index % len(shards))
+            return [node for node in by_shard if node not in primaries]
         case "random-primary":
-            return [roles.primary_of_shard(rng.choice(shards))]
+            return [cluster.node(f"primary:{rng.choice(shards)}")]
         case "random-replica":
-            return roles.replicas_of_shard(rng.choice(shards))[:1]
+            replicas = _resolve_target("replicas", cluster, rng, without)
+            return [rng.choice(replicas)] if replicas else []
         case "majority" | "minority":
-            half = plan.primaries // 2
-            count = half + 1 if kind == "majority" else plan.primaries - half - 1
-            return [roles.primary_of_shard(shard) for shard in rng.sample(shards, count)]
+            count = majority if selector == "majority" else len(shards) - majority
+            return [cluster.node(f"primary:{shard}") for shard in rng.sample(shards, count)]
         case _:
-            raise BadPlanError(f"unknown target {selector!r}")
+            return [cluster.node(selector)]
 
 
 def links_to_cut_for_ring(nodes: Sequence[int]) -> list[tuple[int, int]]:

@@ -23,7 +23,7 @@ class Fault[NodeT_co]:
         undo: Callable[[], object],
         check_fired: Callable[[], object] = lambda: None,
     ) -> None:
-        #: The affected `Node` or `Server`, or None for a partition or a cluster's lost reply.
+        #: The affected `Node` or `Server`, or None if the fault has no single node.
         self.node = node
         self._undo: Callable[[], object] | None = undo
         self._check_fired = check_fired

@@ -24,11 +24,13 @@ from .errors import LocalServerError
 if TYPE_CHECKING:
     from ...node.dispatch.registry import Command
 
+REDIRECTS: Final = ("ASK", "MOVED")
 _ERROR_MESSAGES: Final = {
     "TRYAGAIN": "TRYAGAIN Multiple keys request during rehashing of slot",
     "CLUSTERDOWN": "CLUSTERDOWN The cluster is down",
     "LOADING": "LOADING Clustrio is loading the dataset in memory",
     "MASTERDOWN": "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is no.",
+    "OOM": "OOM command not allowed when used memory > 'maxmemory'.",
     "READONLY": "READONLY You can't write against a read only replica.",
 }
 #: Keeps the names of the files short enough for Windows.
@@ -37,7 +39,7 @@ _ARRIVAL_BYTES_MAX: Final = 50
 
 def scripted_error_message(kind: str, slot: int | None, address: str) -> str:
     """Return the error message for `kind`, which is an error code or a complete message."""
-    if kind in ("ASK", "MOVED"):
+    if kind in REDIRECTS:
         return f"{kind} {slot or 0} {address}"
     if kind in _ERROR_MESSAGES:
         return _ERROR_MESSAGES[kind]
@@ -46,7 +48,7 @@ def scripted_error_message(kind: str, slot: int | None, address: str) -> str:
         from ..common.argument_parsing import did_you_mean
 
         # A single uppercase word is probably a misspelled error code, not a message.
-        names = ["ASK", "MOVED", *_ERROR_MESSAGES]
+        names = [*REDIRECTS, *_ERROR_MESSAGES]
         hint = did_you_mean(kind, names)
         raise LocalServerError(
             f"unknown reply {kind!r}.{hint} Use one of {', '.join(names)}, or a full error "

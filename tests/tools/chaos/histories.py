@@ -95,7 +95,12 @@ def make_history(
 ) -> History:
     """Return the history of a run in which the cluster converged."""
     return History(
-        Plan("by-hand", workloads=DEFAULT_WORKLOADS, guarantees=guarantees or Guarantees()),
+        Plan(
+            "by-hand",
+            workloads=DEFAULT_WORKLOADS,
+            guarantees=guarantees or Guarantees(),
+            like_redis=False,
+        ),
         "clustrio",
         6,
         [f"127.0.0.1:{7000 + index}" for index in range(6)],

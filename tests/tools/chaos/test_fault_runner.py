@@ -18,9 +18,8 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.cluster_access import NodeLike
 from clustrio.tools.local.engine import ProcessState
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.faults import Fault
 from clustrio.tools.local.links import CLIENTS_ENDPOINT_INDEX, LinkFaults
-from clustrio.tools.local.node import Node, NodeInternals
+from clustrio.tools.local.node import Node, NodeInternals, internals_of
 
 from ...support.node_plans import make_node_plans
 from ...support.waiting import GENEROUS_TIMEOUT_S, wait_for
@@ -32,8 +31,11 @@ class FakeRelay:
 
     rules: LinkFaults = Factory(lambda: LinkFaults(1))
 
-    def update_link_faults(self, change: Callable[[LinkFaults], object]) -> None:
-        change(self.rules)
+    def update_link_faults(self, change: Callable[[LinkFaults], object]) -> object:
+        return change(self.rules)
+
+    def stop_refusing(self, indexes: set[int]) -> None:
+        """Do nothing, because these tests don't refuse connections."""
 
 
 class FakeNode(Node):
@@ -42,6 +44,7 @@ class FakeNode(Node):
     def __init__(self, index: int, cluster: LocalCluster) -> None:
         engine: Any = SimpleNamespace(state=lambda index: self.process_state)
         super().__init__(NodeInternals(make_node_plans()[index], engine, cluster))
+        self._internals.is_started = True
         self.states: set[str] = set()
 
     @property
@@ -67,6 +70,13 @@ class FakeCluster(LocalCluster):
         resources: Any = SimpleNamespace(relay=FakeRelay())
         self._supervisor.resources = resources
         self._supervisor.nodes = [FakeNode(index, self) for index in range(6)]
+        vars(self._supervisor).update(
+            stop_node=lambda node, graceful: self._change_state(node, add="down"),
+            relaunch_node=lambda node: self._change_state(node, remove="down"),
+            wait_for_ping=lambda node: None,
+            pause_node=lambda node: self._change_state(node, add="paused"),
+            resume_node=lambda node: node.states.discard("paused"),
+        )
 
     def nodes_in_state(self, state: str) -> list[int]:
         fake_nodes = [node for node in self.nodes if isinstance(node, FakeNode)]
@@ -79,21 +89,8 @@ class FakeCluster(LocalCluster):
             fake_node.states.remove(remove)
         else:
             fake_node.states.add(add)
+        internals_of(fake_node).is_started = "down" not in fake_node.states
         return fake_node
-
-    def kill(self, node: NodeLike) -> Fault[Node]:
-        return Fault(self._change_state(node, add="down"), lambda: self.restart(node))
-
-    stop = kill
-
-    def restart(self, node: NodeLike, *, wait: bool = True, server: object = None) -> Node:
-        return self._change_state(node, remove="down")
-
-    def pause(self, node: NodeLike) -> Fault[Node]:
-        return Fault(self._change_state(node, add="paused"), lambda: self.resume(node))
-
-    def resume(self, node: NodeLike) -> Node:
-        return self._change_state(node, remove="paused")
 
     @property
     def rules(self) -> LinkFaults:
@@ -237,7 +234,7 @@ def test_failover_fault_records_whether_it_waits_for_the_replica(
     assert recorder.history.faults[0].is_forced == is_forced
 
 
-def test_crash_fails_the_run_even_if_a_fault_restarts_the_node(cluster: FakeCluster) -> None:
+def test_crash_fails_the_run_even_if_a_fault_kills_the_node_too(cluster: FakeCluster) -> None:
     history = History(Plan("x"))
     runner = FaultRunner(history.plan, cluster, HistoryRecorder(history, []), list)
     cluster._change_state(1, add="crashed")
@@ -245,5 +242,7 @@ def test_crash_fails_the_run_even_if_a_fault_restarts_the_node(cluster: FakeClus
         undo = runner.start_fault(FaultPlan("kill", 0.0, 1.0, (target,), (), {}))
         assert undo is not None
         undo()
+    runner.heal_all()
+    assert cluster.nodes_in_state("down") == []
     crashes = [each.text for each in check_history(history).violations if each.checker == "crash"]
     assert crashes == ["node 1 has crashed: Segmentation fault"]

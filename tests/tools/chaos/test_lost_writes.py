@@ -18,6 +18,7 @@ from clustrio.tools.chaos.history import (
 from clustrio.tools.chaos.plan import Guarantees, WorkloadPlan
 from clustrio.tools.chaos.report import headline
 from clustrio.tools.chaos.verdict import check_history
+from clustrio.tools.local.shape import NO_FAST_FAILOVER
 
 from .histories import fault_span, final_read, make_history, view_span, write_op
 
@@ -221,6 +222,16 @@ def test_lost_write_is_excused_only_within_window_of_relevant_fault(
     run_history.plan = evolve(run_history.plan, like_redis=True)
     assert lost_values_and_reasons(run_history) == [(1, reason)]
     assert ("lost-writes" in failed_checkers(run_history)) == (not reason)
+
+
+@pytest.mark.parametrize(("at_ms", "reason"), [(3500, "deposed"), (3600, "")])
+def test_lease_without_fast_failover_lasts_for_node_timeout(at_ms: float, reason: str) -> None:
+    isolation = fault_span("isolate", 2000, 6000)
+    run_history = make_history(
+        [write_op("k", 1, at_ms - 1)], [final_read("k", [])], [isolation], [PROMOTED_REPLICA_VIEW]
+    )
+    run_history.plan = evolve(run_history.plan, options=NO_FAST_FAILOVER)
+    assert lost_values_and_reasons(run_history) == [(1, reason)]
 
 
 @pytest.mark.parametrize(

@@ -209,3 +209,23 @@ def test_longer_node_timeout_scales_faults_and_downtime_limits_of_chaos_plan() -
     assert slower.guarantees.split_brain_s == plan.guarantees.split_brain_s
     assert [(each.at_s, each.for_s) for each in slower.faults] == [(12, 20), (44, 16)]
     assert slower.duration_s == 72
+
+
+def test_only_plans_for_guarantees_of_clustrio_do_not_fail_like_redis() -> None:
+    production = {name for name, plan in builtin_plans().items() if not plan.like_redis}
+    assert production == {"durable", "firewall", "reshard-twice"}
+    assert plan_from_dict({"name": "plain"}).like_redis
+
+
+@pytest.mark.parametrize(
+    ("command_line", "like_redis"),
+    [
+        ("run kill", True),
+        ("run --seed 1", True),
+        ("run kill --no-like-redis", False),
+        ("run firewall", False),
+        ("run firewall --like-redis", True),
+    ],
+)
+def test_like_redis_option_overrides_the_plan(command_line: str, like_redis: bool) -> None:
+    assert _select_plan(make_parser().parse_args(command_line.split())).like_redis == like_redis

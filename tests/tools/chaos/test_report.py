@@ -19,11 +19,11 @@ from clustrio.tools.chaos.report import (
     json_report,
     text_report,
 )
-from clustrio.tools.chaos.targets import CLIENTS_PSEUDO_NODE_INDEX
 from clustrio.tools.chaos.timeline_svg import draw_timeline, node_state_bars, shard_owner_bars
 from clustrio.tools.chaos.verdict import check_history
 from clustrio.tools.common.timeline.canvas import CHAR_WIDTH
 from clustrio.tools.common.timeline.faults import Fault, pack_into_rows
+from clustrio.tools.local.links import CLIENTS_ENDPOINT_INDEX
 
 from .histories import fault_span, final_read, make_history, probe_op, view_span, write_op
 
@@ -132,7 +132,7 @@ def test_chaos_json_report_contains_verdict_stats_faults_and_plan() -> None:
     [
         (fault_span("kill", 1, 2, (0, 4)), "kill n1, n5"),
         (
-            fault_span("partition", 1, 2, (0,), peers=(1, CLIENTS_PSEUDO_NODE_INDEX)),
+            fault_span("partition", 1, 2, (0,), peers=(1, CLIENTS_ENDPOINT_INDEX)),
             "partition n1 | n2, clients",
         ),
         (fault_span("partition", 1, 2, (0,), peers=(1,), is_one_way=True), "partition n1 → n2"),

@@ -42,7 +42,6 @@ def make_short_plan(plan: Plan, duration_s: float, *faults: FaultPlan) -> Plan:
         with_light_load(plan),
         duration_s=duration_s,
         faults=faults,
-        like_redis=True,
         operation_timeout_ms=400,
         guarantees=Guarantees(converge_s=30),
     )
@@ -150,9 +149,9 @@ def test_fill_disk_fault_causes_misconf_errors_but_no_lost_writes(server: str | 
 
 
 @pytest.mark.nightly
-def test_chaos_run_uses_fast_failover_by_default() -> None:
+def test_chaos_run_without_like_redis_uses_fast_failover() -> None:
     plan = make_short_plan(load_plan("smoke"), 8, FaultPlan("kill", 1, 6, ("primary:1",)))
-    plan = evolve(plan, like_redis=Plan("").like_redis, node_timeout_ms=15_000)
+    plan = evolve(plan, like_redis=False, node_timeout_ms=15_000)
     assert check_history(run_plan(plan)).stats.primary_changes == 1
 
 

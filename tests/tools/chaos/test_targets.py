@@ -1,72 +1,85 @@
 """Tests for resolving a plan's target selectors, such as `primary:1`, to nodes."""
 
 import random
+from collections.abc import Iterator
 
 import pytest
 
-from clustrio.tools.chaos.plan import BadPlanError, Plan
-from clustrio.tools.chaos.targets import (
-    CLIENTS_PSEUDO_NODE_INDEX,
-    links_to_cut_for_ring,
-    resolve_targets,
-)
+from clustrio import LocalCluster, LocalServerError
+from clustrio.tools.chaos.targets import links_to_cut_for_ring, resolve_targets
 
 
-class FakeRoles:
-    """Shard 0 has failed over from node 0 to node 3."""
-
-    def primary_of_shard(self, shard: int) -> int:
-        return {0: 3}.get(shard, shard)
-
-    def replicas_of_shard(self, shard: int) -> list[int]:
-        return [0] if shard == 0 else [shard + 3]
-
-
-def nodes_of(*selectors: str, without: tuple[int, ...] = ()) -> list[int]:
-    return resolve_targets(selectors, Plan("x"), FakeRoles(), random.Random(1), without)
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    """A cluster whose first shard has failed over from node 1 to node 4."""
+    with LocalCluster(node_timeout_ms=60_000) as cluster:
+        cluster.failover(4, "TAKEOVER")
+        cluster.wait_for_ok()
+        yield cluster
 
 
+def numbers_of(cluster: LocalCluster, *selectors: str, seed: int = 1) -> list[object]:
+    without = [cluster.node(2), cluster.node(4)]
+    targets = resolve_targets(selectors, cluster, random.Random(seed), without)
+    return [getattr(each, "number", each) for each in targets]
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("words", "nodes"),
+    ("selectors", "numbers"),
     [
-        (["node:5"], [4]),
-        (["primary:1"], [3]),
-        (["replica:1"], [0]),
-        (["replica:3"], [5]),
-        (["all"], [0, 1, 2, 3, 4, 5]),
-        (["primaries"], [3, 1, 2]),
-        (["replicas"], [0, 4, 5]),
-        (["clients"], [CLIENTS_PSEUDO_NODE_INDEX]),
-        (["primary:2", "node:2", "node:3"], [1, 2]),
+        (["node:5"], [5]),
+        (["primary:1"], [4]),
+        (["replica:1"], [1]),
+        (["replica:3"], [6]),
+        (["key:{orders}:queue"], [4]),
+        (["all"], [1, 2, 3, 4, 5, 6]),
+        (["others"], [1, 3, 5, 6]),
+        (["primaries"], [4, 2, 3]),
+        (["replicas"], [1, 5, 6]),
+        (["clients"], ["clients"]),
+        (["primary:2", "node:2", "node:3"], [2, 3]),
     ],
 )
 def test_fault_target_selectors_resolve_to_expected_nodes(
-    words: list[str], nodes: list[int]
+    cluster: LocalCluster, selectors: list[str], numbers: list[object]
 ) -> None:
-    assert nodes_of(*words) == nodes
+    assert numbers_of(cluster, *selectors) == numbers
 
 
-def test_fault_target_others_selects_all_nodes_not_already_named() -> None:
-    assert nodes_of("others", without=(1, 3)) == [0, 2, 4, 5]
-
-
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("word", "count"),
     [("random-primary", 1), ("random-replica", 1), ("majority", 2), ("minority", 1)],
 )
-def test_random_fault_targets_pick_right_count_from_eligible_nodes(word: str, count: int) -> None:
-    pool = {0, 4, 5} if word == "random-replica" else {1, 2, 3}
+def test_random_fault_targets_pick_right_count_from_eligible_nodes(
+    cluster: LocalCluster, word: str, count: int
+) -> None:
+    pool = {1, 5, 6} if word == "random-replica" else {2, 3, 4}
     seen = set()
-    for seed in range(30):
-        found = resolve_targets([word], Plan("x"), FakeRoles(), random.Random(seed))
+    for seed in range(10):
+        found = numbers_of(cluster, word, seed=seed)
         assert len(set(found)) == count
         seen |= set(found)
     assert seen == pool
 
 
-def test_unknown_fault_target_is_rejected() -> None:
-    with pytest.raises(BadPlanError):
-        nodes_of("somebody")
+@pytest.mark.slow
+def test_unknown_fault_target_is_rejected(cluster: LocalCluster) -> None:
+    with pytest.raises(LocalServerError, match="there is no node 'somebody'"):
+        numbers_of(cluster, "somebody")
+
+
+@pytest.mark.slow
+def test_targets_name_a_primary_that_is_down_until_it_has_been_replaced() -> None:
+    with LocalCluster(1, 1, node_timeout_ms=60_000) as cluster:
+        cluster.kill(1)
+        targets = ("primary:1", "key:jobs", "replica:1")
+        assert [cluster.node(each).number for each in targets] == [1, 1, 2]
+        cluster.failover("replica:1", "TAKEOVER")
+        cluster.kill(2)
+        cluster.kill(1)
+        assert cluster.node("primary:1").number == 2
 
 
 @pytest.mark.parametrize("count", [5, 6, 7, 8, 9, 12])

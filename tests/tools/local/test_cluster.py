@@ -295,8 +295,18 @@ def test_local_cluster_migrate_moves_slot_with_its_keys(
     for number in range(250):
         client.set(f"{{key}}{number}", number)
     target = next(node for node in cluster.nodes[:3] if node is not cluster.primary_of("key"))
-    assert cluster.migrate(key_slot(b"key"), target) == 250
+    assert cluster.migrate("key", target) == 250
     assert client.get("{key}249") == b"249"
+
+
+@pytest.mark.slow
+def test_cluster_waits_for_the_replicas_of_all_shards_that_have_one() -> None:
+    with new_cluster(node_timeout_ms=LONG_NODE_TIMEOUT_MS) as cluster:
+        cluster.kill(4)
+        cluster.slow(3, latency_ms=300, peers=6)
+        cluster.node(3).call("SET", "key", "value")
+        cluster.wait_for_replicas()
+        assert cluster.node(6).call("DBSIZE") == 1
 
 
 @pytest.mark.slow

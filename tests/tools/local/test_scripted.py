@@ -246,3 +246,10 @@ def test_rule_covers_mixed_cluster_after_node_switches_to_redis() -> None:
         with cluster.lose_reply(command="INCR", times=2):
             replies = [send(cluster, f"INCR {key}", key=key) for key in "abab"]
         assert replies == ["lost", "lost", 2, 2]
+
+
+def test_error_without_a_key_answers_the_next_request_on_any_node(target: Target) -> None:
+    with target.inject_error("OOM"):
+        with pytest.raises(CallError, match="OOM command not allowed when used memory"):
+            send(target, "SET b 1", key="b")
+        assert send(target, "SET a 1") == b"OK"

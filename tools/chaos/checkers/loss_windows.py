@@ -48,9 +48,10 @@ def isolated_write_limit_ms(timeout_ms: int) -> float:
 
 def _lease_ms(fault: FaultSpan, history: History) -> float:
     """Return how long a node may acknowledge writes during a fault of the network."""
-    if fault.kind == "isolate" and history.server == "clustrio":
+    is_fast = history.plan.has_fast_failover
+    has_lease = history.server == "clustrio" and (is_fast or not history.plan.like_redis)
+    if fault.kind == "isolate" and has_lease:
         # In other partitions, the nodes that a primary still reaches may renew its lease.
-        is_fast = history.plan.has_fast_failover
         return FAST_FAILOVER_LEASE_MS if is_fast else history.node_timeout_ms
     if fault.kind == "slow" or (fault.is_one_way and fault.kind != "isolate"):
         # A node that still receives messages depends on other nodes to notify it.

@@ -70,7 +70,7 @@ _ZONE_SHARD_COUNT: Final = 15
 _ZONE_COUNT: Final = 3
 #: These are the settings in docs/pages/develop/application.md.
 _RECOMMENDED_OPTIONS: Final[Mapping[str, object]] = {
-    "retry": Retry(ConstantBackoff(0.02), 1000),
+    "retry": Retry(ConstantBackoff(0.02), 1500),
     "topology_refresh_min_interval": 0.02,
     "socket_timeout": 2,
     "socket_connect_timeout": 2,
@@ -277,6 +277,7 @@ def run_partition(fault: FaultPlan, server_name: str, server: ClusterServer) -> 
         _PARTITIONS_PLAN,
         faults=(evolve(fault, at_s=SETTLE_S),),
         duration_s=SETTLE_S + fault.for_s,
+        like_redis=False,
     )
     verdict = check_history(run_plan(plan, server=server, presets=False))
     if not verdict.has_passed:

@@ -17,6 +17,7 @@ from clustrio.tools.admin.backup_storage import MANIFEST_FILE_NAME
 from clustrio.tools.cache.storage import entries as cached_values
 from clustrio.tools.chaos import history, plan
 from clustrio.tools.cli.command_syntax import full_command_name, usage_line
+from clustrio.tools.local.cluster_access import TARGET_KINDS
 
 from . import Entry
 
@@ -85,7 +86,7 @@ def _plan_settings() -> Iterator[str]:
         yield from (f"fault.{name} of {kind}" for name in settings)
     yield from (f"fault.kind={kind}" for kind in plan.FAULT_DESCRIPTIONS)
     yield from (f"workload.kind={kind}" for kind in plan.WORKLOAD_DESCRIPTIONS)
-    targets = (*plan.TARGET_KINDS_WITH_NUMBER, *plan.TARGET_KINDS_WITHOUT_NUMBER)
+    targets = (*TARGET_KINDS, *plan.GROUP_TARGETS)
     yield from (f"fault.targets={kind}" for kind in targets)
 
 

@@ -6,14 +6,20 @@ import signal
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 
 from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.__main__ import main as clustrio
+from clustrio.tools.chaos.fault_runner import FaultRunner, Undo
+from clustrio.tools.chaos.history import History
+from clustrio.tools.chaos.plan import plan_from_dict
+from clustrio.tools.chaos.recorder import HistoryRecorder
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.discovery.remote import RemoteCluster
 from clustrio.tools.local.attached import control_of
@@ -24,6 +30,7 @@ from clustrio.tools.local.cluster import (
     with_internal_options,
 )
 from clustrio.tools.local.errors import LocalServerError, NodeDownError
+from clustrio.tools.local.faults import Fault
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.up.control import cli
 from clustrio.tools.up.control.port import open_control_port
@@ -342,6 +349,53 @@ def test_attached_cluster_and_shell_inject_and_undo_faults(
             control_of(cluster).post("/call/slow", {"nonsense": 1})
         with pytest.raises(LocalServerError, match="unknown path"):
             control_of(cluster).post("/call/reset", {})
+
+
+#: A fault's kind and target, its settings in a plan and in Python, and its options in the shell.
+SHARED_FAULTS: list[tuple[str, int | str, dict[str, Any], str]] = [
+    ("kill", "key:jobs", {}, ""),
+    ("pause", "primary:2", {}, ""),
+    ("isolate", "replica:1", {"clients": True}, "--clients"),
+    ("slow", "key:{orders}:queue", {"latency_ms": 5}, "--latency-ms 5"),
+    ("fill_disk", 5, {}, ""),
+]
+
+
+def test_faults_have_the_same_effects_in_a_plan_in_python_and_in_the_shell(state: Path) -> None:
+    def in_python(kind: str, target: int | str, settings: dict[str, Any], _: str) -> Undo:
+        return partial(Fault.undo, getattr(owner, kind)(target, **settings))
+
+    def in_plan(kind: str, target: int | str, settings: dict[str, Any], _: str) -> Undo:
+        fault = {"kind": kind, "targets": target, "at_s": 0, **settings}
+        plan = plan_from_dict({"name": "plan", "fault": [fault]})
+        runner = FaultRunner(plan, owner, HistoryRecorder(History(plan), []), list)
+        return runner.start_fault(plan.faults[0])
+
+    def in_shell(kind: str, target: int | str, _: dict[str, Any], options: str) -> Undo:
+        shell(f"{kind.replace('_', '-')} {target} {options}")
+        return partial(shell, "heal")
+
+    def shell(command: str) -> None:
+        assert clustrio([*command.split(), "--name", "same"]) == 0
+
+    def effects() -> tuple[object, ...]:
+        rules = network_of(owner).relay.rules
+        states = [(node.is_running, node.is_paused) for node in owner]
+        full_disks = supervisor_of(owner).full_disk_node_indexes
+        return states, {*rules.cut_links}, {**rules.delay_by_link}, {*full_disks}
+
+    internal_options = InternalOptions(reports_gossip_events=True)
+    owner = with_internal_options(LocalCluster(node_timeout_ms=60_000), internal_options)
+    with owner, open_control_port(owner, "same"):
+        healthy = effects()
+        for fault in SHARED_FAULTS:
+            outcomes = []
+            for inject in (in_python, in_plan, in_shell):
+                undo = inject(*fault)
+                outcomes.append(effects())
+                undo()
+                assert effects() == healthy, fault
+            assert healthy != outcomes[0] == outcomes[1] == outcomes[2], fault
 
 
 def test_shell_waits_for_replicas_before_it_kills_the_primary_of_a_key(
