@@ -9,9 +9,6 @@ Every cluster node has one `DataGuard`, and asks it before it discards keys auto
 The evidence that another node has a write is its data history (see `slots.history`). Only primaries
 and the source of a full sync count. Otherwise, two replicas that both have to discard their keys
 could each rely on the other.
-
-A disk that is too full for a full sync or for a set-aside file usually stays full until an operator
-intervenes. The node therefore backs off, and reports the error.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -31,28 +28,14 @@ from ..errors import CommandError
 from ..formats.aof_reader import AofFormatError, read_entries
 from ..persistence.snapshot import KeySelection
 from ..persistence.status import Persistence
-from ..replication.replica import PrimaryAddress
 from ..replication.state import Replication
+from .disk_backoff import DiskBackoff
 
-_INITIAL_BACKOFF_MS: Final = 1_000
-_BACKOFF_MAX_MS: Final = 60_000
-#: A primary that hasn't tried again this long after the delay no longer has keys to discard.
-_BACKOFF_EXPIRY_MS: Final = 10_000
 #: If the names of the written keys need more memory than this, whole slots are saved instead.
 _KEY_NAMES_MAX_BYTES: Final = 8 * 1024 * 1024
 _KEY_NAME_OVERHEAD_BYTES: Final = 80
 #: A primary whose reply is this late may be dead, so its copy doesn't count.
 _PRIMARY_REPLY_MAX_MS: Final = 1_000
-
-
-class _DiskErrorBackoff(NamedTuple):
-    """The wait after a disk error."""
-
-    error: str
-    #: The primary at the time of the error, or None if this node was a primary.
-    primary_at_error: PrimaryAddress | None
-    delay_ms: int
-    until_ms: int
 
 
 class _FollowedPrimary(NamedTuple):
@@ -99,20 +82,20 @@ class DataGuard:
         persistence: Persistence,
         replication: Replication,
         state: ClusterView,
+        disk_backoff: DiskBackoff,
     ) -> None:
         self._context = context
         self._gate = gate
         self._persistence = persistence
         self._replication = replication
         self._gossip_state = state
+        self._disk_backoff = disk_backoff
         #: Returns the histories of the other primaries. Only planners exchange them.
         self.other_primaries_histories: Callable[[], Iterable[History]] = tuple
         self._followed_primary: _FollowedPrimary | None = None
         self._exported_slots: set[int] = set()
         self._job: _Job | None = None
         self._idle_callbacks: list[Callable[[], None]] = []
-        self._disk_error_backoff: _DiskErrorBackoff | None = None
-        context.config.on_change("cluster-set-aside", self._end_backoff)
         self._chore = context.chores.add(
             "set_aside", self._step, lambda: int(self.is_saving), high_backlog=2
         )
@@ -194,7 +177,7 @@ class DataGuard:
         if not self._context.config.cluster_set_aside:
             self._warn(job, "They were discarded, because cluster-set-aside is no.")
             return True
-        if self._job is None and not self.is_backing_off_after_disk_error:
+        if self._job is None and not self._disk_backoff.is_waiting:
             self._job = job
             self._chore.wake()
         return False
@@ -220,7 +203,7 @@ class DataGuard:
     def info_fields(self) -> list[tuple[str, int | str]]:
         """Return the fields for INFO."""
         sizes = self._persistence.set_aside_files.file_sizes()
-        if self.disk_error:
+        if self._disk_backoff.error:
             state = "blocked"
         elif self.is_saving:
             state = "saving"
@@ -313,7 +296,7 @@ class DataGuard:
             return
         if isinstance(result, OSError) and (config.appendonly or config.save):
             self._job = None
-            self.on_disk_error(result)
+            self._disk_backoff.record_error(result)
             self._warn(
                 job,
                 f"It keeps them until it can save them: {result.strerror}. Free some space or "
@@ -321,7 +304,7 @@ class DataGuard:
             )
             return
         job.state = _JobState.DONE
-        self._end_backoff()
+        self._disk_backoff.reset()
         if isinstance(result, OSError):
             self._warn(
                 job,
@@ -343,45 +326,3 @@ class DataGuard:
             f"This node must discard keys because {job.reason}, but no other node is known to "
             f"have them. {outcome}"
         )
-
-    # --- disk errors ------------------------------------------------------------------------------
-
-    def on_disk_error(self, failure: OSError) -> None:
-        """Back off, because a snapshot from the primary or a set-aside file couldn't be written."""
-        last = self._current_backoff()
-        now_ms = self._context.clock.monotonic_ms
-        delay_ms = _INITIAL_BACKOFF_MS if last is None else min(2 * last.delay_ms, _BACKOFF_MAX_MS)
-        error = failure.strerror or type(failure).__name__
-        self._disk_error_backoff = _DiskErrorBackoff(
-            error, self._replication.primary, delay_ms, now_ms + delay_ms
-        )
-
-    @property
-    def is_backing_off_after_disk_error(self) -> bool:
-        """Whether it is too early to request a snapshot or to set keys aside again."""
-        backoff = self._current_backoff()
-        return backoff is not None and self._context.clock.monotonic_ms < backoff.until_ms
-
-    @property
-    def disk_error(self) -> str:
-        """The error that keeps this node from replacing or discarding keys, or an empty string."""
-        backoff = self._current_backoff()
-        return "" if backoff is None else backoff.error
-
-    def _current_backoff(self) -> _DiskErrorBackoff | None:
-        """Return the current backoff, after ending it if its cause no longer applies."""
-        backoff = self._disk_error_backoff
-        replication = self._replication
-        if backoff is not None:
-            late_ms = self._context.clock.monotonic_ms - backoff.until_ms
-            is_abandoned = backoff.primary_at_error is None and late_ms > _BACKOFF_EXPIRY_MS
-            if (
-                is_abandoned
-                or replication.is_link_up
-                or replication.primary != backoff.primary_at_error
-            ):
-                self._end_backoff()
-        return self._disk_error_backoff
-
-    def _end_backoff(self) -> None:
-        self._disk_error_backoff = None

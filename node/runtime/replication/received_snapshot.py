@@ -191,7 +191,7 @@ def translate_disk_errors(machine: Machine) -> Iterator[None]:
         yield
     except OSError as failure:
         if machine.cluster is not None:
-            machine.cluster.data_guard.on_disk_error(failure)
+            machine.cluster.disk_backoff.record_error(failure)
         raise LinkError(
             f"Cannot write the snapshot received from master: {failure.strerror}"
         ) from None
