@@ -5,7 +5,7 @@ max(4T, 4 s) after the start of that attempt. By default, that is an outage of a
 again in a new epoch as soon as it can tell why the votes are missing:
 
 1. It was *overtaken*: another shard has won its epoch or started a later one, so the voters refuse
-   its request. If a sibling may have overtaken it instead, it lets that sibling finish.
+   its request. If a sibling has asked too, it lets that sibling finish.
 2. The vote was *split*: a candidate from another shard has asked in the same epoch.
 3. Its request is outdated, and the voters may accept a new one.
 """
@@ -18,7 +18,6 @@ from ..model.failover_state import Election
 from ..model.reasons import ElectionEndReason
 from ..model.state import Node
 from ..model.turn import GossipTurn
-from .eligibility import eligible_sibling_replicas
 from .schedule import DELAY_PER_SHARD_MS, delay_step_ms, rank_delay_ms
 
 MAX_EARLY_RETRIES: Final = 20
@@ -57,7 +56,7 @@ def _retry_after(turn: GossipTurn, election: Election, delay_ms: int) -> None:
 def record_own_request(turn: GossipTurn, election: Election, primary: Node) -> None:
     """Remember what this node's request was based on, and forget the rivals of the last one."""
     election.has_rival = False
-    election.is_overtaken_by_other_shard = False
+    election.has_rival_sibling = False
     election.requested_at_offset = turn.local_data.replication_offset()
     election.requested_slots = primary.slot_mask
 
@@ -68,11 +67,9 @@ def record_rival_request(turn: GossipTurn, epoch: int, *, is_sibling: bool) -> N
     if election is None or election.epoch is None:
         return
     if is_sibling:
-        election.sibling_request_epoch = max(epoch, election.sibling_request_epoch)
-        election.is_overtaken_by_other_shard &= election.epoch > epoch
+        election.has_rival_sibling |= election.epoch <= epoch
     else:
         election.has_rival |= election.epoch == epoch
-        election.is_overtaken_by_other_shard |= election.epoch < epoch
 
 
 def _is_epoch_taken(turn: GossipTurn, election: Election) -> bool:
@@ -82,27 +79,10 @@ def _is_epoch_taken(turn: GossipTurn, election: Election) -> bool:
 
 
 def _is_overtaken(turn: GossipTurn, election: Election) -> bool:
-    """Return whether a node other than a sibling has made this election's epoch obsolete."""
-    if election.is_overtaken_by_other_shard:
-        return True
+    """Return whether this election's epoch is obsolete, and no sibling has asked since."""
     is_old = turn.state.current_epoch > (election.epoch or 0) or _is_epoch_taken(turn, election)
-    return is_old and not _may_be_overtaken_by_sibling(turn, election)
-
-
-def _may_be_overtaken_by_sibling(turn: GossipTurn, election: Election) -> bool:
-    """Return whether we may have been overtaken by a sibling, whose voters would deny us."""
-    primary = turn.state.primary_of(turn.state.myself)
-    siblings = [] if primary is None else eligible_sibling_replicas(turn, primary)
-    epoch = election.epoch or 0
-    # A sibling's request precedes its heartbeats in that epoch. Without a request, the epoch was
-    # raised by another node, for example by a reservation.
-    is_quiet = election.sibling_request_epoch < epoch
-    if not siblings or (
-        is_quiet and all(node.highest_reported_current_epoch > epoch for node in siblings)
-    ):
-        return False
-    # If another primary is failing too, the new epoch is probably its replica's.
-    return not any(o.is_failing for o in turn.state.slot_owners.values() if o is not primary)
+    # Siblings that each hold some votes would renew them in turn, and keep the other from winning.
+    return is_old and not election.has_rival_sibling
 
 
 def _is_request_outdated(turn: GossipTurn, election: Election) -> bool:
