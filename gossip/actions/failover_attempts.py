@@ -15,11 +15,6 @@ def end_election(turn: GossipTurn, reason: reasons.ElectionEndReason) -> None:
         turn.emit(events.ElectionEnded(reason))
     if reason is not reasons.ElectionEndReason.NO_VOTES:
         state.elections.retry_at = None
-    # The first candidate keeps its votes while a fast failure turns into PFAIL, and then FAIL.
-    primary = state.primary_of(state.myself)
-    is_over = reason in (reasons.ElectionEndReason.NO_VOTES, reasons.ElectionEndReason.ROLE_CHANGED)
-    if is_over or primary is None or not primary.is_failing:
-        state.elections.first_candidate = None
     state.elections.candidacy = None
 
 
