@@ -12,6 +12,7 @@ from clustrio.node.protocol_events import HandoverAbandoned, ReplicaSkipped
 from clustrio.node.runtime.cluster import bus
 from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
 from clustrio.tools.dev.sim.cluster.checks.availability import _is_moving
+from clustrio.tools.dev.sim.cluster.checks.calm import _has_recovered, is_calm
 from clustrio.tools.dev.sim.cluster.checks.give_up_never import GiveUpNeverChecks
 from clustrio.tools.dev.sim.cluster.checks.ledger import LossCause
 from clustrio.tools.dev.sim.cluster.checks.migrations import MigrationChecks
@@ -22,7 +23,7 @@ from clustrio.tools.dev.sim.cluster.checks.report import ViolationReporter
 from clustrio.tools.dev.sim.cluster.checks.stored_writes import TRACKED_SLOTS
 from clustrio.tools.dev.sim.cluster.cluster import Node
 from clustrio.tools.dev.sim.cluster.election_episodes import ElectionEpisodes
-from clustrio.tools.dev.sim.cluster.episodes import _is_healthy
+from clustrio.tools.dev.sim.cluster.episodes import _is_idle
 from clustrio.tools.dev.sim.cluster.faults import FaultInjector
 from clustrio.tools.dev.sim.cluster.load import ClientLoad
 from clustrio.tools.dev.sim.cluster.operators import _is_migration_complete
@@ -116,8 +117,8 @@ def test_calm_episodes_wait_for_a_replica_whose_link_to_its_rebooted_primary_is_
     primary.start()
     cluster.run(3)
     assert replica.server_state_machine.replication.is_link_up
-    assert not all(map(_is_healthy, cluster.nodes))
-    assert cluster.run_until(lambda: all(map(_is_healthy, cluster.nodes)), 5)
+    assert not all(map(_has_recovered, cluster.nodes))
+    assert cluster.run_until(lambda: is_calm(cluster, cluster.now), 5)
 
 
 def test_calm_episodes_wait_for_a_replication_stream_that_a_partition_left_in_tcp_backoff(
@@ -129,7 +130,7 @@ def test_calm_episodes_wait_for_a_replication_stream_that_a_partition_left_in_tc
     assert primary.call("SET", "key", "value") == b"OK"
     cluster.run(7)
     cluster.heal()
-    assert cluster.run_until(lambda: all(map(_is_healthy, cluster.nodes)), 10)
+    assert cluster.run_until(lambda: is_calm(cluster, cluster.now), 10)
     assert "key" in replica.string_values()
 
 
@@ -237,7 +238,9 @@ def test_calm_episodes_wait_until_the_witness_would_vote_for_the_replica_again(
     replica.pause()
     assert cluster.call("SET", "b", "value") == b"OK"
     replica.resume()
-    assert cluster.run_until(lambda: all(map(_is_healthy, cluster.nodes)), 2)
+    assert cluster.run_until(
+        lambda: is_calm(cluster, cluster.now) and all(map(_is_idle, cluster.nodes)), 2
+    )
     primary.pause()
     assert cluster.run_until(lambda: replica.is_primary, 5)
 
@@ -453,7 +456,7 @@ def test_shard_with_a_majority_and_a_copy_may_only_stay_down_for_a_documented_re
         availability.require_service()
         return
     monkeypatch.setattr(eligibility, "_no_election_reason", lambda *_: NoElectionReason.BEHIND)
-    with pytest.raises(NotConverged, match=r"haven't served \{b\} for 4\.5 s"):
+    with pytest.raises(NotConverged, match=r"haven't served \{b\} for 33\.5 s"):
         availability.require_service()
 
 

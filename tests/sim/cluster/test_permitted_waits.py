@@ -1,12 +1,5 @@
 """The availability check accepts the documented waits that protect a shard's newest data."""
 
-from contextlib import nullcontext
-
-import pytest
-
-from clustrio.gossip.elections import former_primaries
-from clustrio.tools.dev.sim.common.verdict import NotConverged
-
 from .conftest import SimulatedClusterFactory
 from .steps import SLOT, migrate, shard_of, start_checks
 
@@ -76,31 +69,6 @@ def test_primary_that_an_operator_has_replaced_may_wait_for_its_successor(
     successor.start()
     assert cluster.run_until_healthy()
     assert cluster.call("GET", "{b}") == b"new"
-
-
-@pytest.mark.parametrize(("served_s", "may_wait"), [(1, False), (5.5, True)])
-def test_former_primary_may_only_wait_for_a_successor_that_was_no_longer_new(
-    simulate: SimulatedClusterFactory,
-    monkeypatch: pytest.MonkeyPatch,
-    served_s: float,
-    may_wait: bool,
-) -> None:
-    cluster = simulate.classic(
-        1, 0, 0, cluster_node_timeout=500, repl_diskless_sync_delay=0, appendonly="yes"
-    )
-    former, successor = shard_of(cluster, "{b}")
-    availability = start_checks(cluster).availability
-    assert former.call("SET", "{b}", "old") == b"OK"
-    cluster.run(1)
-    former.kill()
-    assert cluster.run_until(lambda: successor.is_primary, 1)
-    cluster.run(served_s)
-    successor.kill()
-    monkeypatch.setattr(former_primaries, "may_stand", lambda *_: False)
-    former.start()
-    assert cluster.run_until(lambda: former.is_loaded and not former.is_primary, 5)
-    with nullcontext() if may_wait else pytest.raises(NotConverged):
-        availability.require_service()
 
 
 def test_dead_owner_without_a_replica_is_awaited_although_a_node_missed_its_claim(

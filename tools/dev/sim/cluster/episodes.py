@@ -10,11 +10,11 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from clustrio.node.cluster.replicas import is_replication_link_of
 from clustrio.node.protocol_events import PersistenceStep
 
 from ..common.verdict import NotConverged, Violation
 from .checks.all import InvariantChecks
+from .checks.calm import is_calm
 from .checks.stored_writes import TRACKED_TAGS
 from .clients import PORT, SimCoroutine
 from .cluster import Cluster, Node
@@ -161,9 +161,7 @@ class FaultEpisodeRunner:
         nodes = self._cluster.nodes
         if not self.faults.have_all_ended or self.migration_operator.is_migrating:
             return False
-        if not all(node.is_loaded and _is_healthy(node) for node in nodes):
-            return False
-        if cluster.was_disturbed(nodes, cluster.now - 0.3):
+        if not is_calm(cluster, cluster.now - 0.3) or not all(map(_is_idle, nodes)):
             return False
         if any(map(self._checks.ledger.has_disk_fault, nodes)):
             return False
@@ -241,17 +239,6 @@ class FaultEpisodeRunner:
         config = primary.shard.latest_shard_record
         voters = primary.gossip_state.voters if config is None else config.voters
         return bool(primary.replicas) and len(voters) >= 3
-
-    def _is_replica_stalled(self, replica: Node) -> bool:
-        """Return whether a replica is missing writes, and has received nothing for a while."""
-        primary = replica.primary
-        if primary is None or not primary.has_opened_ports:
-            return False
-        with replica.in_process_context() as machine:
-            silence_ms = replica.cluster_part.current_primary_silence_ms()
-            offset = machine.replication.offset
-        is_behind = offset < primary.server_state_machine.replication.lineage.last_write_offset
-        return is_behind and (silence_ms or 0) > 1000 * (self._node_timeout_s + 1)
 
     # --- aimed episodes ---------------------------------------------------------------------------
 
@@ -535,12 +522,6 @@ class FaultEpisodeRunner:
         rng = self._rng
         if not self._can_elect_successor(primary):
             return
-        # After a partition, TCP may back off for longer than the bus takes to recover. A replica
-        # that is known to be missing writes for that long rightly waits for its primary.
-        if not cluster.run_until(
-            lambda: not any(map(self._is_replica_stalled, primary.replicas)), 15
-        ):
-            raise NotConverged("progress", f"a replica of {primary} receives no writes")
         victim = rng.choice([primary, primary, primary, rng.choice(primary.replicas)])
         method = rng.choice(["isolated", "deaf", "killed"])
         started_s = cluster.now
@@ -742,24 +723,13 @@ class FaultEpisodeRunner:
             raise NotConverged("progress", f"after {operation}: {self._cluster.unsettled_reason()}")
 
 
-def _is_healthy(node: Node) -> bool:
-    """Return whether a node serves, and has working links to all nodes that it has heard of."""
+def _is_idle(node: Node) -> bool:
+    """Return whether a node takes part in no manual failover or migration, and can be replaced."""
     # After a stall, a durable primary briefly runs alone, and can't be replaced in the meantime.
     if node.shard.is_primary and may_be_witness_only_candidate(node):
         return False
-    state = node.gossip_state
-    has_links = all(other.is_linked and not other.is_failing for other in state.other_nodes())
-    # After its primary's machine has rebooted, a replica may still regard the old link as up.
-    peers = node.server_state_machine.replication.replicas
-    has_links &= all(
-        any(is_replication_link_of(peer, replica) for peer in peers)
-        for replica in state.replicas_of(state.myself)
-    )
-    has_links &= not node.has_data_in_tcp_backoff
-    is_idle = (
-        state.manual_failover is None and not node.shard.slots.migrations.is_any_migration_active
-    )
-    return has_links and is_idle and node.cluster_part.routing_state.is_cluster_state_ok
+    is_migrating = node.shard.slots.migrations.is_any_migration_active
+    return node.gossip_state.manual_failover is None and not is_migrating
 
 
 #: The description of each episode.

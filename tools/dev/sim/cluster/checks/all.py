@@ -111,7 +111,6 @@ class InvariantChecks:
         for number in count():
             self.check_all_nodes()
             self._replication.check_lag(self._cluster)
-            self.availability.expire_early_successors(self._cluster.now + interval_s)
             for node in self._cluster.nodes if number % _INSPECTIONS_PER_AOF_CHECK == 0 else ():
                 if node.is_up and node.is_loaded:
                     self.ledger.check_aof(node)
