@@ -9,7 +9,6 @@ from itertools import count
 from clustrio.tools.dev.sim.cluster.cli import run_job
 from clustrio.tools.dev.sim.cluster.isolation import preload_server
 from clustrio.tools.dev.sim.common.parallel import SimulationJob
-from clustrio.tools.dev.sim.common.verdict import Verdict
 
 
 def _child_cpu_seconds() -> float:
@@ -29,11 +28,10 @@ def main() -> None:
     fixed = ("faults", None), ("kind", options.kind), ("bug", options.bug)
     for seed in count(options.seed):
         outcome = run_job(SimulationJob(seed, None, fixed))
-        failure = (
-            ""
-            if outcome.verdict is Verdict.OK
-            else f"{outcome.failed_checker}: {outcome.failure_message}"
-        )
+        # A known limit is no catch, so a cause that is too broad shows up as a missed bug.
+        failure = ""
+        if outcome.verdict.is_failure:
+            failure = f"{outcome.failed_checker}: {outcome.failure_message}"
         if failure or _child_cpu_seconds() >= options.seconds:
             json.dump([seed, failure, _child_cpu_seconds()], sys.stdout)
             return

@@ -7,11 +7,12 @@ import pytest
 from clustrio.node.replication.cron import PING
 from clustrio.node.replication.primary import ConnectedReplica, ReplicaState
 from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
+from clustrio.tools.dev.sim.cluster.checks.known_limits import KnownLimit
 from clustrio.tools.dev.sim.cluster.checks.promotions import Promotion, PromotionChecks
 from clustrio.tools.dev.sim.cluster.checks.report import ViolationReporter
 from clustrio.tools.dev.sim.cluster.faults import FaultInjector
 from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
-from clustrio.tools.dev.sim.common.verdict import Violation
+from clustrio.tools.dev.sim.common.verdict import LimitReached, Violation
 
 from .conftest import SimulatedClusterFactory
 from .steps import migrate, partition, shard_of, start_checks, start_pair
@@ -181,3 +182,60 @@ def test_replica_may_miss_a_key_that_a_replaced_primary_has_lost_in_a_restart(
         primary.start()  # The new process hasn't run yet, so it has no ID.
     checks.on_replica_read(replica, "{b}key", b"", cluster.now)
     assert bool(cluster.log_lines_containing("as missing")) != has_primary_restarted
+
+
+@pytest.mark.usefixtures("short_ban")
+@pytest.mark.parametrize("is_forgotten", [True, False])
+def test_restart_without_a_replicas_writes_is_only_a_known_limit_if_it_was_forgotten(
+    simulate: SimulatedClusterFactory, is_forgotten: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic", appendonly="no")
+    checks = start_checks(cluster)
+    assert checks.slot_owner_checks is not None
+    if is_forgotten:
+        assert primary.call("CLUSTER", "FORGET", replica.node_id) == b"OK"
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    checks.ledger.add(b"<00001>", "{b}key", primary, None)
+    assert cluster.run_until(replica.string_values, 1)
+    # The replica keeps its data, because it can neither sync nor take over.
+    for name, value in ("masterauth", "wrong"), ("cluster-replica-no-failover", "yes"):
+        assert replica.call("CONFIG", "SET", name, value) == b"OK"
+    primary.restart()
+    assert cluster.run_until(lambda: primary.is_loaded, 1)
+    assert primary.call("CLUSTER", "MEET", replica.ip, 6379) == b"OK"
+    cluster.run(7)
+    promotions = checks.slot_owner_checks.promotion_checks
+    promotions.check_restart_missing_writes(primary, "{b}", {b"<00001>"})
+    with pytest.raises(LimitReached if is_forgotten else Violation, match="serves again"):
+        cluster.run(0)
+
+
+@pytest.mark.parametrize("has_primary_restarted", [True, False])
+def test_missing_key_on_a_disconnected_replica_is_only_a_known_limit_after_a_rollback(
+    simulate: SimulatedClusterFactory, has_primary_restarted: bool
+) -> None:
+    cluster, primary, replica = start_pair(simulate, "classic", appendonly="no")
+    cluster.write_keys(1)
+    assert cluster.run_until(replica.string_values, 1)
+    cluster.isolate(replica)
+    cluster.reset_non_bus_connections(replica, primary)
+    if has_primary_restarted:
+        primary.restart()
+    assert cluster.run_until(lambda: primary.call("SET", "{b}key", "<00001>") == b"OK", 15)
+    checks = start_checks(cluster)
+    checks.ledger.add(b"<00001>", "{b}key", primary, None)
+    checks.on_replica_read(replica, "{b}key", b"", cluster.now + 1)
+    with pytest.raises(LimitReached if has_primary_restarted else Violation, match="as missing"):
+        cluster.run(0)
+
+
+def test_known_limit_does_not_hide_a_violation_in_the_same_step(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate(formed=False, shards=1, replicas=0)
+    reporter = ViolationReporter(cluster)
+    with reporter.attribute_to(KnownLimit.REPLACED_VOTER):
+        reporter.fail_job("lease", "a limit")
+    reporter.fail_job("lease", "a bug")
+    with pytest.raises(Violation, match="a bug"):
+        cluster.run(0)

@@ -10,6 +10,7 @@ from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 
 from .conftest import SimulatedClusterFactory
 from .steps import (
+    OWN_LIMIT,
     SLOT,
     Shards,
     assert_recovers_with_keys,
@@ -20,10 +21,6 @@ from .steps import (
     record_of,
     setslot,
     shard_of,
-)
-
-KNOWN_LIMITATION = pytest.mark.xfail(
-    reason="a known limitation", raises=pytest.fail.Exception, strict=True
 )
 
 
@@ -506,7 +503,7 @@ def test_planner_does_not_promote_replica_for_slot_that_sibling_withholds(
     assert cluster.missing_keys(keys) == []
 
 
-@KNOWN_LIMITATION
+@OWN_LIMIT
 def test_replaced_target_becomes_a_replica_although_its_successor_has_given_a_slot_away(
     simulate: SimulatedClusterFactory,
 ) -> None:
@@ -795,7 +792,7 @@ def test_source_that_is_elected_again_before_it_has_synced_redirects_to_moved_ke
     assert cluster.missing_keys(shards.keys) == []
 
 
-@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=KNOWN_LIMITATION)])
+@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=OWN_LIMIT)])
 def test_source_that_is_elected_again_does_not_withhold_a_slot_that_its_successor_serves(
     simulate: SimulatedClusterFactory, restarts: bool
 ) -> None:

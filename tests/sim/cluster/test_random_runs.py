@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.dev.sim.cluster.cli import run_job, uncovered_event_kinds
+from clustrio.tools.dev.sim.cluster.cli import has_too_many_limits, run_job, uncovered_event_kinds
 from clustrio.tools.dev.sim.cluster.run import Run, RunOutcome
 from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
 from clustrio.tools.dev.sim.cluster.triggers import COVERAGE_REQUIRED_EVENT_NAMES
@@ -92,6 +92,15 @@ def test_missing_events_lists_events_that_no_simulation_run_triggered() -> None:
     first, second, *rest = COVERAGE_REQUIRED_EVENT_NAMES
     outcomes = [RunOutcome(0, event_counts=Counter(names)) for names in ([second], rest)]
     assert uncovered_event_kinds(outcomes) == [first]
+
+
+@pytest.mark.parametrize(
+    ("runs", "limits", "is_too_many"),
+    [(30, 1, False), (1000, 5, False), (1000, 6, True), (2000, 10, False), (2000, 11, True)],
+)
+def test_series_has_a_budget_for_known_limits(runs: int, limits: int, is_too_many: bool) -> None:
+    verdicts = [Verdict.LIMIT] * limits + [Verdict.OK] * (runs - limits)
+    assert has_too_many_limits([RunOutcome(0, verdict) for verdict in verdicts]) == is_too_many
 
 
 @pytest.mark.parametrize("kind", [None, ClusterKind.CLASSIC, ClusterKind.MANAGED])

@@ -6,7 +6,7 @@ from clustrio.slots.hashing import key_slot
 from clustrio.tools.dev.sim.cluster.cluster import Cluster, Node
 
 from .conftest import SimulatedClusterFactory
-from .steps import KNOWN_LIMITATION, durable, migrate
+from .steps import SHARED_LIMIT, durable, migrate
 
 pytestmark = pytest.mark.slow
 
@@ -117,7 +117,7 @@ def test_returning_replica_does_not_serve_slot_whose_migration_it_missed(
     assert cluster.run_until(lambda: read(replica) == b"value", 15)
 
 
-@KNOWN_LIMITATION
+@SHARED_LIMIT
 def test_returning_replica_does_not_serve_slot_that_its_primary_gained_after_a_rollback(
     simulate: SimulatedClusterFactory,
 ) -> None:

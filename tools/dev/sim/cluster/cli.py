@@ -4,6 +4,7 @@ The seed determines the cluster, its directives and the faults. Running the same
 options at the same commit repeats the run exactly, and --trace prints the merged log of all nodes.
 """
 
+import math
 import os
 import subprocess
 import sys
@@ -21,6 +22,7 @@ from ..common.bug_injection import Bug, inject_bugs
 from ..common.parallel import SimulationJob, add_shared_options, parse_seed, run_jobs
 from ..common.verdict import Verdict
 from ..durable.bugs import BUGS as DURABLE_BUGS
+from .checks.known_limits import MAX_LIMITS_PER_1000_RUNS
 from .episodes import EPISODE_DESCRIPTIONS
 from .faults import FAULT_DESCRIPTIONS
 from .forks import FORK_EVENTS, ForkOptions
@@ -98,12 +100,15 @@ def run(options: Namespace) -> int:
         if is_complete and (missing := uncovered_event_kinds(outcomes)):
             print(f"These events never happened, so nothing tested them: {', '.join(missing)}")
             return code or int(Verdict.STUCK)
+        if has_too_many_limits(outcomes):
+            print(f"More than {MAX_LIMITS_PER_1000_RUNS} of 1,000 runs have reached a known limit.")
+            return code or int(Verdict.LIMIT)
         return code
     print(_settings_for_job(jobs[0]))
     outcome = run_job(jobs[0], keeps_log=options.trace)
     summary = f"fingerprint {outcome.fingerprint}\n{outcome.summary_line}"
     print(f"{outcome.details}\n{summary}".strip("\n"))
-    return int(outcome.verdict)
+    return int(outcome.verdict) if outcome.verdict.is_failure else 0
 
 
 def _settings_for_job(job: SimulationJob) -> Settings:
@@ -125,6 +130,12 @@ def uncovered_event_kinds(outcomes: Sequence[RunOutcome]) -> list[str]:
         for name in COVERAGE_REQUIRED_EVENT_NAMES
         if not any(each.event_counts[name] for each in outcomes)
     ]
+
+
+def has_too_many_limits(outcomes: Sequence[RunOutcome]) -> bool:
+    """Return whether a series exceeds the budget for limits. A partial thousand counts in full."""
+    count = sum(each.verdict is Verdict.LIMIT for each in outcomes)
+    return count > MAX_LIMITS_PER_1000_RUNS * math.ceil(len(outcomes) / 1000)
 
 
 def _format_event_and_loss_counts(outcomes: Sequence[RunOutcome]) -> str:
@@ -179,7 +190,8 @@ def run_job(job: SimulationJob, *, keeps_log: bool = False) -> RunOutcome:
     for name, fork in outcome.forks.items():
         if fork.verdict is not Verdict.OK:
             lines += [f"A fork of {fork.summary_line}", f"{replay} --fork {name} --trace"]
-            if outcome.verdict is Verdict.OK:
+            is_worse = fork.verdict.is_failure and not outcome.verdict.is_failure
+            if is_worse or outcome.verdict is Verdict.OK:
                 outcome.verdict = fork.verdict
                 outcome.failed_checker = fork.failed_checker
                 outcome.failure_message = f"in the fork {name}"

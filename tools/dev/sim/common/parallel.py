@@ -102,7 +102,7 @@ def run_jobs[T: SimulationOutcome](
         verdicts[result.verdict] += 1
         simulated_ms += result.simulated_ms
         if result.verdict is not Verdict.OK:
-            failures[result.failed_checker] += 1
+            failures[f"{result.verdict.name}, {result.failed_checker}"] += 1
             print(result.summary_line, flush=True)
             if result.details:
                 print(result.details, flush=True)
@@ -121,5 +121,5 @@ def run_jobs[T: SimulationOutcome](
         print(f"  {checker}: {count}")
     took_s = time.monotonic() - started_at
     print(f"took {took_s:.1f} s, {done / took_s * 60:.0f} runs per minute", file=sys.stderr)
-    worst = [verdict for verdict in (Verdict.UNSAFE, Verdict.STUCK) if verdicts[verdict]]
+    worst = [verdict for verdict in Verdict if verdict.is_failure and verdicts[verdict]]
     return int(worst[0]) if worst else 0

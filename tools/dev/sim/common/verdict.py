@@ -17,6 +17,13 @@ class Verdict(enum.IntEnum):
     OK = 0
     UNSAFE = 1
     STUCK = 3
+    #: A check failed for a documented reason; see `cluster/checks/known_limits.py`.
+    LIMIT = 4
+
+    @property
+    def is_failure(self) -> bool:
+        """Whether the run has found a bug, either in the server or in a check."""
+        return self in (Verdict.UNSAFE, Verdict.STUCK)
 
 
 class RunError(Exception):
@@ -40,6 +47,12 @@ class NotConverged(RunError):  # noqa: N818 - it is what it says
     """A healthy cluster didn't converge in time."""
 
     verdict = Verdict.STUCK
+
+
+class LimitReached(RunError):  # noqa: N818 - it is what it says
+    """A known limit has violated an invariant. `checker_name` is the name of the limit."""
+
+    verdict = Verdict.LIMIT
 
 
 @define(eq=False)

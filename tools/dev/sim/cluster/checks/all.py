@@ -4,6 +4,7 @@ from itertools import count
 from typing import Final
 
 from clustrio.node.protocol_events import PlanStepStarted, ProtocolEvent
+from clustrio.slots.history import includes_all_writes
 
 from ..clients import SimCoroutine
 from ..cluster import Cluster, Node
@@ -13,6 +14,7 @@ from .availability import AvailabilityChecks
 from .consensus import ConsensusChecks
 from .elections import ElectionChecks
 from .failure_detection import FailureDetectionChecks
+from .known_limits import KnownLimit
 from .ledger import LossCause, WriteLedger
 from .owners import SlotOwnerChecks
 from .replication import ReplicationChecks
@@ -186,4 +188,17 @@ class InvariantChecks:
             return
         is_synced = node.server_state_machine.replication.is_synced
         if is_synced and not value and self.writes_request_must_see(key, sent_s):
-            self.violation_reporter.fail_job("replica read", f"{node} reported {key} as missing")
+            limit = KnownLimit.DISCONNECTED_REPLICA if _has_missed_rollback(node) else None
+            text = f"{node} reported {key} as missing"
+            with self.violation_reporter.attribute_to(limit):
+                self.violation_reporter.fail_job("replica read", text)
+
+
+def _has_missed_rollback(replica: Node) -> bool:
+    """Return whether a replica is disconnected, and has writes that its primary has lost."""
+    primary = replica.primary
+    if primary is None or not primary.is_loaded:
+        return False
+    ours, theirs = (node.server_state_machine.replication for node in (replica, primary))
+    is_covered = includes_all_writes(theirs.lineage.history, ours.lineage.history)
+    return not ours.is_link_up and not is_covered

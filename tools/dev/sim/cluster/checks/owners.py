@@ -2,8 +2,7 @@
 
 The true owner is the claimant with the greatest config epoch, whether or not the other nodes have
 heard of it. Each change of owner, and each restart of the owner, decides which writes may be lost.
-A former owner may accept writes for at most one lease after its successor's election, unless a
-voter that was promoted since then renews the lease.
+A former owner may accept writes for at most one lease after its successor's election.
 
 While a slot is open, the primaries of two shards are each responsible for a share of its writes.
 They are followed in the same way, as the owners of their shards' anchor slots.
@@ -26,6 +25,7 @@ from ..swarm import ClusterKind, Settings
 from ..system.world import Process
 from . import stored_writes
 from .give_up_never import GiveUpNeverChecks
+from .known_limits import KnownLimit
 from .ledger import LossCause, WriteLedger
 from .migrations import Migration, MigrationChecks
 from .open_slots import OpenSlot, anchor_slot
@@ -268,12 +268,11 @@ class SlotOwnerChecks:
             return cause
         if is_write and node.process is rival.process and self._cluster.now < rival.paused_until:
             return None
-        has_new_voter = rival.is_endorsed_by_new_voter(node)
-        if not has_new_voter:
-            promotions = self.promotion_checks
+        promotions = self.promotion_checks
+        with self._reporter.attribute_to(self._limit_of_lease(node, owner, rival)):
             promotions.check_reply_after_fast_failover(node, tag, sent_s, is_write=is_write)
-            if is_write and rival.outvoted_at is not None and node.process is rival.process:
-                return LossCause.LEASE  # `on_write` verifies that.
+        if is_write and rival.outvoted_at is not None and node.process is rival.process:
+            return LossCause.LEASE  # `on_write` verifies that.
         # A takeover involves no voter, and a restarted node has forgotten the votes against it.
         window_s = (1 if is_write else 2) * self._settings.node_timeout_s + 1
         if (
@@ -285,7 +284,7 @@ class SlotOwnerChecks:
             delay_s = sent_s - rival.rejected_by_majority_at
             text = f"{node} served a {kind} in {tag} {delay_s:.2f} s after"
             self._reporter.fail_job("split brain", f"{text} a majority had heard of its successor")
-        return LossCause.REPLACED_VOTER if has_new_voter else LossCause.UNNOTICED_SUCCESSOR
+        return LossCause.UNNOTICED_SUCCESSOR
 
     def _slot_that_entitles(self, node: Node, tag: str) -> int:
         """Return the slot that a node must own in order to serve a tag."""
@@ -300,9 +299,10 @@ class SlotOwnerChecks:
 
     def on_write(self, node: Node, tag: str, token: bytes) -> None:
         """Check a write of a former owner, and record which side of an open slot has it."""
-        rival = self._owners[self._slot_that_entitles(node, tag)].rivals.get(node.node_id)
-        if rival is not None:
-            rival.check_lease(node, token, self._reporter)
+        owner = self._owners[self._slot_that_entitles(node, tag)]
+        if (rival := owner.rivals.get(node.node_id)) is not None:
+            with self._reporter.attribute_to(self._limit_of_lease(node, owner, rival)):
+                rival.check_lease(node, token, self._reporter)
         opened = self._open_slots.get(tag)
         if opened is not None and self._slot_that_entitles(node, tag) == opened.target_anchor:
             opened.on_write_on_target(token, self.current_owner(opened.source_anchor))
@@ -314,6 +314,28 @@ class SlotOwnerChecks:
         return sum(each is None or each.node_id == node.node_id for each in owners) < (
             node.gossip_state.quorum
         )
+
+    # --- known limits -----------------------------------------------------------------------------
+
+    def _limit_of_lease(self, node: Node, owner: _Owner, rival: RivalClaimant) -> KnownLimit | None:
+        """Return the limit that lets a replaced primary keep its lease, if there is one."""
+        return self._limit_of_new_voters(owner, rival.new_voters_behind_lease(node))
+
+    def _limit_of_cancellation(self, node: Node, winner: _Owner) -> KnownLimit | None:
+        """Return the limit that let a primary cancel the election of a winner with a majority."""
+        if not self._has_canceled_election(node, winner) or not winner.process.is_alive:
+            return None
+        voter_ids = node.gossip_state.voters.keys() - {node.node_id}
+        return self._limit_of_new_voters(winner, voter_ids - winner.node.gossip_state.voters.keys())
+
+    def _limit_of_new_voters(self, winner: _Owner, voter_ids: set[str]) -> KnownLimit | None:
+        """Name the limit for voters that only the opponent of an election's winner counts."""
+        # A primary that may have been replaced has to defer an early vote, so that is no excuse.
+        if not voter_ids or self.promotion_checks.has_early_vote_of_replaced_primary:
+            return None
+        if self.promotion_checks.early_winner_ids & {winner.node_id, *voter_ids}:
+            return KnownLimit.REPLACED_VOTER_AFTER_FAST_FAILOVER
+        return KnownLimit.REPLACED_VOTER
 
     # --- changes of owner -------------------------------------------------------------------------
 
@@ -417,7 +439,8 @@ class SlotOwnerChecks:
                 self._on_failover(node, tag, old, missing, promotion)
             else:
                 self._on_change_of_shard(node, tag, old, missing)
-        self._check_shares(node, slot)
+        with self._reporter.attribute_to(self._limit_of_cancellation(node, old)):
+            self._check_shares(node, slot)
 
     def _on_failover(
         self, node: Node, tag: str, old: _Owner, missing: set[bytes], promotion: Promotion | None

@@ -1,18 +1,20 @@
 """Checks that the node that gets a slot was the right choice, outside durable shards."""
 
+from collections import defaultdict
 from collections.abc import Iterator
 from math import inf
 from typing import Final, NamedTuple
 
 from clustrio.gossip.model import events
 from clustrio.gossip.model.reasons import RoleChangeReason
-from clustrio.node.protocol_events import ProtocolEvent, SyncStep
+from clustrio.node.protocol_events import PersistenceStep, ProtocolEvent, SyncStep
 from clustrio.slots.history import NO_TIP, is_ahead
 
 from ..cluster import Cluster, Node
 from ..swarm import Settings
 from ..system.world import Process
 from . import stored_writes
+from .known_limits import KnownLimit
 from .ledger import LossCause, WriteLedger
 from .report import ViolationReporter
 from .stored_writes import TRACKED_TAGS
@@ -62,6 +64,13 @@ class PromotionChecks:
         self._election_scheduled_at: dict[Node, float] = {}
         #: The candidates that last requested votes before the node timeout.
         self._fast_candidates: set[Node] = set()
+        #: The nodes whose last promotion came before the node timeout.
+        self.early_winner_ids: set[str] = set()
+        #: Whether a primary has voted before the node timeout, although it had been replaced.
+        self.has_early_vote_of_replaced_primary = False
+        #: The IDs that each node has ever forgotten, and those that were still gone at its start.
+        self._forgotten_ids: defaultdict[Node, set[str]] = defaultdict(set)
+        self._forgotten_ids_at_start: defaultdict[Node, set[str]] = defaultdict(set)
         #: The last time at which no node can have been waiting for another one to time out.
         self._healthy_at = -inf
         #: When a fast candidate has overridden a claim, and the time of its first lost write.
@@ -109,6 +118,18 @@ class PromotionChecks:
                 )
             case events.VotesAsked():
                 self._on_votes_requested(node)
+            case events.VoteGranted(candidate_id) if self._has_successor(node):
+                is_early = self._cluster.node_with_id(candidate_id) in self._fast_candidates
+                self.has_early_vote_of_replaced_primary |= is_early
+            case events.BecamePrimary() if node in self._fast_candidates:
+                self.early_winner_ids.add(node.node_id)
+            case events.BecamePrimary():
+                self.early_winner_ids.discard(node.node_id)
+            case events.NodeForgotten(node_id):
+                self._forgotten_ids[node].add(node_id)
+            case PersistenceStep.DATA_LOADED:
+                member_ids = node.gossip_state.nodes.keys()
+                self._forgotten_ids_at_start[node] = self._forgotten_ids[node] - member_ids
             case events.ElectionEnded() | events.BecameReplica():
                 self._fast_candidates.discard(node)
             case events.ElectionScheduled():
@@ -121,6 +142,17 @@ class PromotionChecks:
                     for each in siblings
                     for tag in TRACKED_TAGS
                 }
+
+    def _has_successor(self, primary: Node) -> bool:
+        """Return whether another node of a primary's shard claims its slots with a newer epoch."""
+        myself = primary.gossip_state.myself
+        views = (node.gossip_state.myself for node in self._cluster.nodes if node.is_loaded)
+        return any(
+            each.shard_id == myself.shard_id
+            and each.slot_mask & myself.slot_mask
+            and each.config_epoch > myself.config_epoch
+            for each in views
+        )
 
     def _on_votes_requested(self, node: Node) -> None:
         """Check a candidate against the reports that it has received, even during other faults."""
@@ -281,7 +313,10 @@ class PromotionChecks:
                 continue
             oldest_write = self._ledger.describe_oldest_write(newer)
             text = f"{node} serves again, although {replica} has {oldest_write}"
-            self._reporter.fail_job("promotion", text)
+            was_forgotten = replica.node_id in self._forgotten_ids_at_start[node]
+            limit = KnownLimit.FORGOTTEN_REPLICA if was_forgotten else None
+            with self._reporter.attribute_to(limit):
+                self._reporter.fail_job("promotion", text)
 
     def _replicas_of(self, primary_id: str | None) -> Iterator[Node]:
         for node in self._cluster.nodes:

@@ -45,17 +45,17 @@ class RivalClaimant:
         is_outvoted = self.outvoted_at is not None and node.process is self.process
         return is_outvoted and self.writes_at_lease_end is None
 
-    def is_endorsed_by_new_voter(self, node: Node) -> bool:
-        """Return whether the node's lease was renewed by a voter that missed the election.
+    def new_voters_behind_lease(self, node: Node) -> set[str]:
+        """Return the IDs of the voters that renewed the node's lease, but missed the election.
 
         A promoted replica doesn't know how its former primary has voted.
         """
         state = node.gossip_state
         starts_at = state.lease.starts_at
         if self.outvoted_at is None or node.process is not self.process or starts_at is None:
-            return False
+            return set()
         new_voter_ids = state.voters.keys() - self.voter_ids - {node.node_id}
-        return any(state.voters[each].endorsed_us_at >= starts_at for each in new_voter_ids)
+        return {each for each in new_voter_ids if state.voters[each].endorsed_us_at >= starts_at}
 
     def check_lease(self, node: Node, token: bytes, reporter: ViolationReporter) -> None:
         """Check that a write wasn't accepted more than one lease after the successor's election.
@@ -64,8 +64,7 @@ class RivalClaimant:
         """
         if self.outvoted_at is None or node.process is not self.process:
             return
-        is_late = self.writes_at_lease_end is not None and token not in self.writes_at_lease_end
-        if is_late and not self.is_endorsed_by_new_voter(node):
+        if self.writes_at_lease_end is not None and token not in self.writes_at_lease_end:
             late_s = node.world.now - self.outvoted_at
             text = f"{node} acknowledged {token.decode()} {late_s:.2f} s after it was replaced"
             reporter.fail_job("lease", text)
