@@ -8,6 +8,7 @@ from clustrio.node.replication.cron import PING
 from clustrio.node.replication.primary import ConnectedReplica, ReplicaState
 from clustrio.tools.dev.sim.cluster.checks.all import InvariantChecks
 from clustrio.tools.dev.sim.cluster.checks.known_limits import KnownLimit
+from clustrio.tools.dev.sim.cluster.checks.ledger import LossCause
 from clustrio.tools.dev.sim.cluster.checks.promotions import Promotion, PromotionChecks
 from clustrio.tools.dev.sim.cluster.checks.report import ViolationReporter
 from clustrio.tools.dev.sim.cluster.faults import FaultInjector
@@ -239,3 +240,28 @@ def test_known_limit_does_not_hide_a_violation_in_the_same_step(
     reporter.fail_job("lease", "a bug")
     with pytest.raises(Violation, match="a bug"):
         cluster.run(0)
+
+
+def test_replica_may_delete_moved_writes_again_after_loading_an_old_snapshot(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    cluster = simulate.classic(1, 0, 0, appendonly="no", save="3600 1", repl_diskless_sync_delay=0)
+    primary, other, _, replica = cluster.nodes
+    ledger = InvariantChecks(cluster, settings_from_seed(0, (), (), ClusterKind.CLASSIC)).ledger
+    assert primary.call("SET", "{b}key", "<00001>") == b"OK"
+    ledger.add(b"<00001>", "{b}key", primary, None)
+    assert cluster.run_until(replica.string_values, 1)
+    assert replica.call("SAVE") == b"OK"
+    ledger.check_writes_in_memory(replica)
+    migrate(primary, other)
+    assert cluster.run_until(lambda: not replica.string_values(), 3)
+    ledger.check_writes_in_memory(replica)
+    replica.kill()
+    # This stands for a second migration, which returns the slot, and a restart that loses it.
+    assert other.call("DEL", "{b}key") == 1
+    ledger.permit_loss("{b}", {b"<00001>"}, LossCause.UNSAVED_MIGRATION, primary)
+    replica.start()
+    assert cluster.run(1, replica.string_values)
+    assert cluster.run_until(lambda: not replica.string_values(), 5)
+    ledger.check_writes_in_memory(replica)
+    assert not cluster.log_lines_containing("last copy")
