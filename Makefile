@@ -89,7 +89,7 @@ PYTEST := $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal
 COLLECT := CLUSTRIO_PURE=1 $(BIN)/python -m pytest --collect-only --quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help install core compile up test test-all test-servers test-slow test-pure
+.PHONY: help install core compile up test test-all test-servers test-slow test-pure test-emulated
 .PHONY: test-sanitized test-portable test-nightly test-shuffled test-langchain test-kubernetes
 .PHONY: test-upgrade test-windows mutants soak coverage check format bench instructions docs lock
 .PHONY: playwright check-platforms test-setups test-versions test-oldest test-newest collect release clean
@@ -200,6 +200,10 @@ collect: $(STAMP)
 test-servers: install ## install the newest Redis and Valkey for the tests; needs micromamba
 	$(BIN)/python -m clustrio.tests.support.engines
 
+test-emulated: install ## compare the emulate option with the real servers; needs micromamba
+	$(BIN)/python -m clustrio.tests.support.engines --emulated
+	$(PYTEST) tests/differential/test_emulated_versions.py $(PYTEST_ARGUMENTS)
+
 test-slow: install playwright ## run the tests that are marked slow, but not nightly
 	$(PYTEST) -m 'slow and not nightly' $(TESTS) $(PYTEST_ARGUMENTS)
 
@@ -215,7 +219,7 @@ test-portable: install ## test the code that macOS and Windows use in place of L
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'slow and not nightly' \
 		$(addprefix tests/,tools/local/test_run.py platforms server/test_persistence.py test_smoke.py)
 
-test-nightly: check-platforms test-portable test-versions
+test-nightly: check-platforms test-portable test-versions test-emulated
 test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the expensive tests; takes hours
 
 test-shuffled: install playwright ## run all tests with a new seed for their order

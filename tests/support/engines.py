@@ -1,8 +1,9 @@
 """The versions of redis-server and valkey-server that Clustrio is compared with, and helm.
 
-    python -m clustrio.tests.support.engines
+    python -m clustrio.tests.support.engines [--emulated]
 
-installs those that are missing from conda-forge, into a cache outside the repository.
+installs those that are missing from conda-forge, into a cache outside the repository. `--emulated`
+adds the older servers of the `emulate` option, which only nightly tests need.
 """
 
 import os
@@ -18,6 +19,15 @@ from clustrio.tools.local.server_process import ServerProcess
 
 INSTALL_COMMAND: Final = "python -m clustrio.tests.support.engines"
 _INSTALLER: Final = "micromamba"
+
+
+class _Redis6Process(ServerProcess):
+    """Redis 6 always allows DEBUG, and doesn't start with the directive that enables it."""
+
+    def _build_server_args(self) -> list[str]:
+        args = super()._build_server_args()
+        position = args.index("--enable-debug-command")
+        return args[:position] + args[position + 2 :]
 
 
 @frozen
@@ -43,7 +53,8 @@ class Engine:
 
     def start(self, *arguments: str) -> ServerProcess:
         """Start a server."""
-        return ServerProcess([str(self.directory / "redis-server")], arguments, name=self.name)
+        kind = _Redis6Process if self.name.startswith("redis-6") else ServerProcess
+        return kind([str(self.directory / "redis-server")], arguments, name=self.name)
 
     @property
     def _prefix(self) -> Path:
@@ -68,6 +79,17 @@ REDIS_7_4: Final = Engine("redis-7.4", "redis-server=7.4.7")
 REDIS_8_8: Final = Engine("redis-8.8", "redis-server=8.8.0")
 VALKEY_9_1: Final = Engine("valkey-9.1", "valkey-server=9.1.0")
 NEWEST_ENGINES: Final = (REDIS_8_8, VALKEY_9_1)
+#: The servers of the `emulate` option that conda-forge offers.
+EMULATED_ENGINES: Final = (
+    Engine("redis-6.2", "redis-server=6.2.6"),
+    Engine("redis-7.0", "redis-server=7.0.12"),
+    Engine("redis-7.2", "redis-server=7.2.11"),
+    REDIS_7_4,
+    Engine("redis-8.6", "redis-server=8.6.2"),
+    REDIS_8_8,
+    Engine("valkey-9.0", "valkey-server=9.0.3"),
+    VALKEY_9_1,
+)
 #: Helm and docker-compose validate the files in tools/deploy.
 HELM: Final = Engine("helm", "kubernetes-helm=4", "helm", ("docker-compose",))
 
@@ -81,7 +103,8 @@ def main() -> int:
     """Install the missing engines, and return the exit code, which is 1 if an installation
     fails.
     """
-    missing = [engine for engine in (REDIS_7_4, *NEWEST_ENGINES, HELM) if not engine.is_installed]
+    servers = EMULATED_ENGINES if "--emulated" in sys.argv else (REDIS_7_4, *NEWEST_ENGINES)
+    missing = [engine for engine in (*servers, HELM) if not engine.is_installed]
     if missing and shutil.which(_INSTALLER) is None:
         names = ", ".join(engine.name for engine in missing)
         print(f"can't install {names}: install {_INSTALLER} first", file=sys.stderr)

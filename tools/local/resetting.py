@@ -36,7 +36,7 @@ _HARMLESS_CATEGORIES: Final = (
 _HARMLESS_COMMANDS: Final = frozenset(
     """
     info time role lastsave memory slowlog latency psync replconf config|get client|list client|kill
-    acl|cat acl|getuser acl|list acl|log acl|users acl|whoami module|list
+    acl|cat acl|getuser acl|list acl|log acl|users acl|whoami module|list hello keys
     cluster|countkeysinslot cluster|getkeysinslot cluster|info cluster|keyslot cluster|links
     cluster|myid cluster|myshardid cluster|nodes cluster|replicas cluster|shards cluster|slots
     ft.aggregate ft.info ft.search ft._list

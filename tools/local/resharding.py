@@ -18,6 +18,7 @@ from ..admin.failures import AdminError
 from ..admin.moving import MoveOptions, SlotMover
 from ..admin.screen import CommandOutput
 from ..admin.topology import Cluster
+from ..common.wire import TOOL_CLIENT_NAME, restricted_ports
 from .errors import LocalServerError, WaitTimeoutError
 from .node import Node, cluster_nodes_of, internals_of, myself_of, reports_ok
 from .shape import HOST
@@ -31,6 +32,14 @@ _MIGRATE_TIMEOUT_MS: Final = 5000
 _GOSSIP_TIMEOUT_S: Final = 2.0
 
 
+class _ToolAccess(ConnectionOptions):
+    """Lets a migration use the commands that a node hides from the application."""
+
+    def login_commands(self, database: int = 0) -> list[list[str]]:
+        naming = ["HELLO", "2", "SETNAME", TOOL_CLIENT_NAME.decode()]
+        return [*super().login_commands(database), naming]
+
+
 class _SelectedNodes(Cluster):
     """Some nodes in a fixed order, reached directly, so that unrelated faults don't interfere."""
 
@@ -39,7 +48,8 @@ class _SelectedNodes(Cluster):
             evolve(myself_of(node), address=Address(HOST, internals_of(node).plan.ports.port))
             for node in nodes
         ]
-        access = ConnectionOptions(password=password, timeout_s=_TIMEOUT_S)
+        kind = _ToolAccess if self._lines[0].address.port in restricted_ports else ConnectionOptions
+        access = kind(password=password, timeout_s=_TIMEOUT_S)
         super().__init__(self._lines[0].address, access)
 
     def refresh(self) -> None:

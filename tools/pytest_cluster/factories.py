@@ -66,7 +66,7 @@ def redis_cluster_proc(
     """Create a session-scoped fixture that provides a running `LocalCluster`.
 
     The arguments are passed to `LocalCluster`, with `executable` as its `server`. Any that are
-    omitted are taken from the command line or the ini file.
+    omitted are taken from the command line or the ini file. `options` add to `redis_options`.
     """
     arguments = FactoryArguments(
         primaries, replicas, mode, executable, mix, port, node_timeout_ms, options, seed

@@ -16,7 +16,7 @@ from . import clusters, factories, node_timeouts, sentinels, session_server, sta
 from .isolation import ISOLATION_KEY, Isolation
 from .lost_replies import options as lost_replies
 from .rewriting import NoRewriteFinder
-from .settings import TEST_CLUSTER_STASH_KEY, TIMELINES_KEY, add_settings
+from .settings import TEST_CLUSTER_STASH_KEY, TIMELINES_KEY, add_settings, server_options
 from .usage_errors import UsageErrors
 
 if TYPE_CHECKING:
@@ -60,6 +60,11 @@ def pytest_load_initial_conftests(
     finally:
         # While the server's thread is running, patching can also fail with an unrelated error.
         session_server.check_not_patched(early_config)
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    setting = server_options(config).get("emulate")
+    return [f"clustrio: emulating {setting}."] if setting else []
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -111,8 +116,12 @@ def register_async_fixtures(config: pytest.Config) -> None:
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add a cluster's node timeout to a test's report, and its timeline if the test has failed."""
+    """Add a cluster's node timeout to a test's report, and what may explain a failure."""
     report = yield
+    # This module is only loaded once a server has been started.
+    restricted = sys.modules.get("clustrio.tools.local.restricted")
+    if restricted and (rejections := restricted.take_rejections()) and report.failed:
+        report.sections.append(("Rejected Redis requests", "\n".join(rejections)))
     for timeline in item.config.stash.get(TIMELINES_KEY, []):
         if report.when == "call" and _uses_cluster(item, timeline.cluster):
             node_timeouts.add_to_report(report, timeline.cluster)

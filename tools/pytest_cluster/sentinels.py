@@ -9,7 +9,7 @@ import pytest
 
 from .cleanup import cleanup_in_this_process
 from .isolation import Isolation
-from .settings import get_bool_setting
+from .settings import get_bool_setting, server_options
 
 if TYPE_CHECKING:
     from redis import Redis
@@ -29,7 +29,7 @@ def redis_sentinel_proc(
     """Create a session-scoped fixture that provides a running `LocalSentinel`.
 
     `executable` is a command to run instead of Clustrio for the primary and the replicas, and
-    `options` are their redis.conf directives.
+    `options` are their redis.conf directives, in addition to those of `redis_options`.
     """
 
     @pytest.fixture(scope="session")
@@ -45,7 +45,7 @@ def redis_sentinel_proc(
             down_after_ms=down_after_ms,
             server=executable or CLUSTRIO_SERVER_COMMAND,
             like_redis=get_bool_setting(request.config, "like_redis"),
-            options=options,
+            options=server_options(request.config) | (options or {}),
         )
         with cleanup_in_this_process() as stack:
             stack.enter_context(servers)

@@ -126,6 +126,13 @@ def test_finds_and_replays_library_bugs_but_not_corrected_code(pytester: pytest.
     pytester.runpytest_subprocess(*shlex.split(replay)).stdout.fnmatch_lines(["E*b'40' == b'70'"])
 
 
+@needs_default_retries
+def test_finds_bugs_on_an_emulated_server(pytester: pytest.Pytester) -> None:
+    tests = "def test_count(redis_client):\n    assert app.count(redis_client) == 1"
+    result = run(pytester, tests, "--redis-faults", "--redis-options=emulate='redis-6.2 -config'")
+    assert findings(result) == [("WRONG RESULT", "INCRBY", "count")]
+
+
 CLUSTER_TESTS: Final = """
 def test_count(redis_cluster):
     assert app.count(redis_cluster) == 1

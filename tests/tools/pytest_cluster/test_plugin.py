@@ -193,7 +193,7 @@ def test_fixtures_work_with_a_password(pytester: pytest.Pytester) -> None:
         test_asyncio=FAILOVER_ASYNCIO,
         test_trio=FAILOVER_TRIO,
     )
-    password = "--redis-cluster-options", "requirepass=p@ss/word"
+    password = "--redis-options", "requirepass=p@ss/word"
     pytester.runpytest_subprocess(*PYTEST_OPTIONS, *password).assert_outcomes(passed=7)
 
 
@@ -327,7 +327,7 @@ def test_plugin_factory_arguments_override_options_which_override_ini(
         redis_cluster_primaries = 5
         redis_cluster_replicas = 0
         redis_cluster_decode = yes
-        redis_cluster_options = maxmemory=77mb
+        redis_options = maxmemory=77mb
         """
     )
     pytester.makepyfile(
@@ -381,7 +381,7 @@ def test_plugin_flushes_external_cluster_between_tests(
     [
         (("--redis-cluster-primaries", "many"), "must be a number, not 'many'"),
         (("--redis-cluster-mix", "perhaps"), "must be yes or no, not 'perhaps'"),
-        (("--redis-cluster-options", "nonsense"), "expects DIRECTIVE=VALUE, not 'nonsense'"),
+        (("--redis-options", "nonsense"), "expects DIRECTIVE=VALUE, not 'nonsense'"),
     ],
 )
 def test_invalid_plugin_option_raises_descriptive_usage_error(

@@ -111,7 +111,7 @@ def test_application_and_fixtures_share_the_cluster(pytester: pytest.Pytester) -
         [pytest]
         redis_cluster_primaries = 2
         redis_cluster_decode = yes
-        redis_cluster_options = requirepass=secret
+        redis_options = requirepass=secret
     """)
     pytester.makepyfile(CLUSTER_TESTS, app=APPLICATION.format(client="RedisCluster"))
     result = pytester.runpytest_subprocess(*CLUSTER_OPTIONS, "--redis-cluster-node-timeout=14500")
@@ -197,7 +197,12 @@ ONE_NODE: Final = "--redis-cluster-primaries=1", "--redis-cluster-replicas=0"
     [
         (["--clustrio-port=0"], "redis_cluster", "", "*is a standalone server*--clustrio-cluster*"),
         ([*CLUSTER_OPTIONS, *ONE_NODE], "redis_server", "", "*is a cluster*redis_cluster_proc*"),
-        (["--clustrio-port=0"], "redis_client", OWN_SERVER, "*own redis_server_proc*CONFIG SET*"),
+        (
+            ["--clustrio-port=0"],
+            "redis_client",
+            OWN_SERVER,
+            "*own redis_server_proc*redis_options*",
+        ),
         (["--clustrio-port=0"], "redis_client", OTHER_URL, "*REDIS_URL was changed*"),
         (
             [*CLUSTER_OPTIONS, "--redis-cluster-port=7000"],

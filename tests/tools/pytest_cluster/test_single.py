@@ -51,6 +51,68 @@ def test_plugin_gives_each_sync_or_async_test_clean_server_under_xdist(
     result.assert_outcomes(passed=6, skipped=1)
 
 
+OLD_SERVER_TEST_MODULE: Final = """
+import contextlib, pytest, redis
+
+setups = []
+
+@pytest.fixture(scope="module")
+def catalog(redis_server_proc):
+    setups.append(redis_server_proc.client().set("item", "book", ex=600))
+
+@pytest.mark.parametrize("again", range(3))
+def test_passes(catalog, redis_client, again):
+    assert (redis_client.get("item"), redis_client.incr("n"), setups) == (b"book", 1, [True])
+    with pytest.raises(redis.ResponseError):
+        redis_client.keys()
+
+def test_fails_with_a_swallowed_error(redis_client):
+    redis_client.set("key", "value")
+    with contextlib.suppress(redis.ResponseError):
+        redis_client.expire("key", 60, nx=True)
+    assert redis_client.ttl("key") > 0
+
+def test_fails_for_another_reason(redis_client):
+    assert redis_client.get("key")
+"""
+
+
+@pytest.mark.parametrize("arguments", [[], ["--clustrio-port=0"]], ids=["fixture", "session"])
+def test_redis_options_apply_to_the_server_and_reports_explain_rejected_requests(
+    pytester: pytest.Pytester, arguments: list[str]
+) -> None:
+    pytester.makeini("[pytest]\nredis_options = emulate='redis-6.2 -config -keys'")
+    pytester.makepyfile(OLD_SERVER_TEST_MODULE)
+    result = pytester.runpytest_subprocess(*arguments)
+    result.assert_outcomes(passed=3, failed=2)
+    result.stdout.fnmatch_lines(
+        [
+            "clustrio: emulating redis-6.2 -config -keys.",
+            "*- Rejected Redis requests -*",
+            "*`EXPIRE key 60 NX`, which redis-6.2 lacks. First known version with it: redis-7.0 *",
+        ]
+    )
+    assert result.stdout.str().count("The emulate option rejected") == 1
+
+
+def test_redis_options_apply_to_sentinel_and_to_factories_with_their_own_options(
+    pytester: pytest.Pytester,
+) -> None:
+    pytester.makepyfile("""
+        from clustrio import factories
+
+        own_proc = factories.redis_cluster_proc(1, 0, options={"timeout": "500"})
+
+        def test_cluster(own_proc):
+            settings = own_proc.node(1).client().config_get("hz", "timeout")
+            assert settings == {"hz": "11", "timeout": "500"}
+
+        def test_sentinel(redis_sentinel):
+            assert redis_sentinel.config_get("hz") == {"hz": "11"}
+    """)
+    pytester.runpytest_subprocess("--redis-options=hz=11 timeout=400").assert_outcomes(passed=2)
+
+
 def test_plugin_exempts_clustrio_modules_from_assert_rewriting(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
