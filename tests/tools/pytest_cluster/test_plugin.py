@@ -102,8 +102,6 @@ def skip_unless_installed(module: str) -> None:
 @pytest.fixture(scope="module")
 def external_cluster_port() -> Iterator[int]:
     """A cluster that the plugin did not start."""
-    # The cluster runs in this process, so it must start before `pytester`. That fixture unloads all
-    # modules that are imported while it is active, so they would be imported twice.
     with LocalCluster(3, 0) as cluster:
         yield cluster.nodes[0].port
 
