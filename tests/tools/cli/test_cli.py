@@ -104,6 +104,14 @@ def test_cli_prints_crossslot_hint_to_stderr_without_terminal(
     assert "hash tag" not in printed.out
 
 
+def test_cli_only_suggests_a_command_for_a_typo(capfd: pytest.CaptureFixture[str]) -> None:
+    with Server(options={"emulate": "redis-6.2"}) as server:
+        assert main(["-p", str(server.port), "gte", "key"]) == 1
+        assert "Did you mean 'GET'?" in capfd.readouterr().err
+        assert main(["-p", str(server.port), "expiretime", "key"]) == 1
+        assert not capfd.readouterr().err
+
+
 @pytest.mark.parametrize("forwards", ["no", "yes"])
 def test_cli_keyspace_commands_cover_all_shards_or_warn(
     capfd: pytest.CaptureFixture[str], forwards: str
