@@ -131,6 +131,8 @@ def test_finds_bugs_on_an_emulated_server(pytester: pytest.Pytester) -> None:
     tests = "def test_count(redis_client):\n    assert app.count(redis_client) == 1"
     result = run(pytester, tests, "--redis-faults", "--redis-options=emulate='redis-6.2 -config'")
     assert findings(result) == [("WRONG RESULT", "INCRBY", "count")]
+    replay = shlex.split(re.findall(r"replay +pytest (.*)", str(result.stdout))[0])
+    assert "--redis-options=emulate='redis-6.2 -config'" in replay
 
 
 CLUSTER_TESTS: Final = """
