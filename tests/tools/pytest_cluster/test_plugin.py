@@ -380,6 +380,8 @@ def test_plugin_flushes_external_cluster_between_tests(
         (("--redis-cluster-primaries", "many"), "must be a number, not 'many'"),
         (("--redis-cluster-mix", "perhaps"), "must be yes or no, not 'perhaps'"),
         (("--redis-options", "nonsense"), "expects DIRECTIVE=VALUE, not 'nonsense'"),
+        (("--redis-options", "save=60 1"), "not '1'. Quote a value that contains spaces"),
+        (("--redis-options", "save='60 1"), 'cannot parse redis_options "save=\'60 1"'),
     ],
 )
 def test_invalid_plugin_option_raises_descriptive_usage_error(
