@@ -110,7 +110,8 @@ def test_redis_options_apply_to_sentinel_and_to_factories_with_their_own_options
         def test_sentinel(redis_sentinel):
             assert redis_sentinel.config_get("hz") == {"hz": "11"}
     """)
-    pytester.runpytest_subprocess("--redis-options=hz=11 timeout=400").assert_outcomes(passed=2)
+    options = "hz=11 timeout=400 notify-keyspace-events= dbfilename='my dump.rdb'"
+    pytester.runpytest_subprocess(f"--redis-options={options}").assert_outcomes(passed=2)
 
 
 def test_plugin_exempts_clustrio_modules_from_assert_rewriting(
