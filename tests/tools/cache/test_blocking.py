@@ -215,7 +215,7 @@ def test_log_handler_that_calls_the_cache_does_not_deadlock_closing_it() -> None
     class Handler(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             try:
-                cache.blocking.get("last error")
+                cache.blocking.counter("errors").add(1)
             except CacheError as error:
                 errors.append(str(error))
 
@@ -248,9 +248,9 @@ def test_blocking_cache_restarts_crashed_event_loop() -> None:
                 return bool(value(2) == 2)
             return False
 
-        thread = cache._loop._thread
+        thread = cache._loop._watchdog.thread
         cache._loop.call(start)
-        wait_for(lambda: cache._loop._thread is not thread or not answers())
+        wait_for(lambda: cache._loop._watchdog.thread is not thread or not answers())
         wait_for(answers)
 
 

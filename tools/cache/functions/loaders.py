@@ -83,7 +83,7 @@ class Loader:
         try:
             return await self.limiter.get().call(partial(self.load_many, arguments))
         except Exception as failure:
-            if not self._is_absent_error(failure):
+            if not self.is_absent_error(failure):
                 raise
         # With several arguments, the error doesn't identify which of them is absent.
         found: dict[object, object] = {}
@@ -91,7 +91,8 @@ class Loader:
             found |= await self._call_load_many([argument])
         return found
 
-    def _is_absent_error(self, error: Exception) -> bool:
+    def is_absent_error(self, error: Exception) -> bool:
+        """Return whether a loader's exception means that the value is `ABSENT`."""
         # An outage must never be cached as a missing row, even if `absent_if` matches it.
         is_outage = isinstance(error, CacheError) or self._policy.is_outage_error(error)
         return not is_outage and self._policy.is_not_found_error(error)
@@ -105,7 +106,7 @@ class Loader:
             function = partial(self._function, *call.args, **call.kwargs)
             return await self.limiter.get().call(function)
         except Exception as failure:
-            if self._is_absent_error(failure):
+            if self.is_absent_error(failure):
                 return ABSENT
             self._stats.failed_loads += 1
             raise
