@@ -7,7 +7,7 @@ affect the result.
 from ...slots.keyspec import key_range_spec, keynum_spec, single_key_spec
 from ..core import SetValue, difference, in_core, intersection, intersection_size, union
 from ..core.call.call import INTEGER_MAXIMUM, Call
-from ..core.types.sets import reply_all_members, sets_at
+from ..core.types.sets import reply_combined_members, sets_at
 from ..dispatch.registry import command_group, since
 from ..dispatch.session import Session
 from ..errors import LIMIT_NEGATIVE, NUMKEYS_EXCEEDS_ARGS, NUMKEYS_NOT_POSITIVE, SYNTAX_ERROR
@@ -48,7 +48,8 @@ def _store_result(session: Session, key: bytes, members: SetValue, event: bytes)
 @in_core
 def sinter(call: Call) -> None:
     """Returns the intersection of sets."""
-    reply_all_members(call, intersection(sets_at(call, 1)))
+    sets = sets_at(call, 1)
+    reply_combined_members(call, intersection(sets), sets)
 
 
 @command("SUNION key...", "readonly", (key_range_spec(1, "RO", "ACCESS"),))
@@ -56,7 +57,8 @@ def sinter(call: Call) -> None:
 @in_core
 def sunion(call: Call) -> None:
     """Returns the union of sets."""
-    reply_all_members(call, union(sets_at(call, 1)))
+    sets = sets_at(call, 1)
+    reply_combined_members(call, union(sets), sets)
 
 
 @command("SDIFF key...", "readonly", (key_range_spec(1, "RO", "ACCESS"),))
@@ -64,7 +66,8 @@ def sunion(call: Call) -> None:
 @in_core
 def sdiff(call: Call) -> None:
     """Returns the difference between the first set and all others."""
-    reply_all_members(call, difference(sets_at(call, 1)))
+    sets = sets_at(call, 1)
+    reply_combined_members(call, difference(sets), sets)
 
 
 @command(

@@ -137,6 +137,16 @@ INDEX_ENTRY_BYTES: Final = 18
 GC_HEADER_BYTES: Final = 16
 
 
+def rotated(members: list[bytes], seed: int) -> list[bytes]:
+    """Return the members in another order, in which the first one is never first.
+
+    Redis shuffles a hash table, so a program that relies on insertion order must not work here.
+    Only replies are rotated, so that replicas and the AOF don't depend on the node's seed.
+    """
+    start = 1 + seed % (len(members) - 1) if len(members) > 1 else 0
+    return members[start:] + members[:start]
+
+
 class ScannableCollection:
     """Base class for collections that support scans and random picks.
 
@@ -207,9 +217,9 @@ class ScannableCollection:
             chosen[pick(rng)] = None
         return list(chosen)
 
-    def members_in_reply_order(self) -> list[bytes]:
-        """Return all members of a compact collection, in the same order as Redis."""
-        return list(self)
+    def members_for_reply(self, seed: int) -> list[bytes]:
+        """Return all members, in Redis' order if the collection is compact. See `rotated`."""
+        raise NotImplementedError
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """Return the next cursor (0 when done) and some members, for HSCAN, SSCAN or ZSCAN.

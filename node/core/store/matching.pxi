@@ -76,6 +76,8 @@ cdef class ScanResults:
     cdef object matches
     # Whether members are returned without their values.
     cdef bint omits_values
+    # For a reply, the store's `member_order_seed`.
+    cdef uint32_t member_order_seed
     # The number of members examined and the number of strings collected.
     cdef uint64_t seen, count
     # The strings are appended to `strings` if it is set, and otherwise to `encoded`, as RESP.

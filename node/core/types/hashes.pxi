@@ -448,12 +448,15 @@ cdef int reply_fields(Call call, HashValue fields, bint with_names, bint with_va
     """Reply with all field names, all values, or both."""
     cdef Member member
     cdef MemberIterator walk
-    memset(&walk, 0, sizeof(MemberIterator))
+    cdef int64_t index
+    fields.start_reply(&walk, call.store.member_order_seed)
     if with_names and with_values:
         call.reply_map(fields.size)
     else:
         call.reply_array(fields.size)
-    while fields.next(&walk, &member):
+    for index in range(fields.size):
+        if not fields.next(&walk, &member):
+            fields.wrap_around(&walk, &member)
         if with_names:
             call.reply_bulk(member.text)
         if with_values:

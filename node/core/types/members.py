@@ -51,6 +51,8 @@ def reply_random_members(call: Call, members: Any, count: int, with_values: bool
     rng = call.client.context.rng
     if not len(members):
         picked = []
+    elif count >= len(members):
+        picked = members.members_for_reply(call._store.member_order_seed)
     elif count >= 0:
         picked = members.random_members(count, rng)
     else:

@@ -347,11 +347,30 @@ cdef list sets_at(Call call, int first):
 
 cdef int reply_all_members(Call call, SetValue members) except -1:
     """Reply with all members."""
-    cdef Member member
     cdef MemberIterator walk
+    members.start_reply(&walk, call.store.member_order_seed)
+    return reply_members_from(call, members, &walk)
+
+
+cdef int reply_combined_members(Call call, SetValue result, list sets) except -1:
+    """Reply with the result of an operation on `sets`. See `sets.py`."""
+    cdef MemberIterator walk
+    cdef SetValue source
     memset(&walk, 0, sizeof(MemberIterator))
+    for source in sets:
+        if source.encoding_id != INTSET:
+            result.start_rotated(&walk, call.store.member_order_seed)
+            break
+    return reply_members_from(call, result, &walk)
+
+
+cdef inline int reply_members_from(Call call, SetValue members, MemberIterator *walk) except -1:
+    cdef Member member
+    cdef int64_t index
     call.reply_set(members.size)
-    while members.next(&walk, &member):
+    for index in range(members.size):
+        if not members.next(walk, &member):
+            members.wrap_around(walk, &member)
         call.reply_bulk(member.text)
     return 0
 
