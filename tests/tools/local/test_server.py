@@ -104,6 +104,22 @@ def test_embedded_server_directory_persists_data_and_rejects_second_server(tmp_p
         assert server.client().get("k") == b"v"
 
 
+def test_embedded_server_without_aof_saves_its_directory_when_it_is_closed(tmp_path: Path) -> None:
+    with Server(directory=tmp_path, options={"appendonly": "no"}) as server:
+        server.client().set("k", "v")
+    with server:
+        assert server.client().get("k") == b"v"
+
+
+def test_unread_replies_evict_keys_as_on_redis() -> None:
+    with Server(options={"maxmemory": "12mb", "maxmemory-policy": "allkeys-lru"}) as server:
+        client = server.client()
+        client.mset({f"k{number}": "x" * 10_000 for number in range(500)})
+        with socket.create_connection((server.host, server.port)) as reader:
+            reader.sendall(b"GET k0\r\n" * 6000)
+            wait_for(lambda: client.dbsize() < 500)
+
+
 def test_embedded_server_loads_existing_rdb_only_on_first_start(
     server: Server, tmp_path: Path
 ) -> None:

@@ -69,8 +69,7 @@ def slow_subscriber_reaches_its_limit(cluster: LocalCluster) -> Observations:
 
 @_on_one_node(
     options={"client-output-buffer-limit": "normal 5mb 0 0"},
-    difference="Clustrio stops reading from a client whose replies pile up, so the client never "
-    "reaches its limit. By default, normal clients have no limit.",
+    depends_on=("pauses_clients_with_unread_replies",),
 )
 def pipeline_exceeds_output_limit(cluster: LocalCluster) -> Observations:
     """The replies to a pipeline exceed the `client-output-buffer-limit` of normal clients."""
