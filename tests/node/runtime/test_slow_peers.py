@@ -12,7 +12,7 @@ from clustrio.node.runtime.migration.slot_link import REPLY_TIMEOUT_S, LinkLostE
 from clustrio.tools.common.wire import RespConnection
 
 from ...support.data_plane import SocketPairClient
-from ...support.memory_node import MemoryNode
+from ...support.memory_node import MemoryNode, node_without_effect_recording
 from ...support.trio_server import connect, running_server, send_and_receive
 from .test_slot_link import make_export_job
 
@@ -145,6 +145,31 @@ def test_unread_reply_counts_toward_maxmemory_before_the_next_tick() -> None:
             plane.run_one_pass(plane.poller.poll(0))
         node.clock.monotonic_ms += 1
         assert node.call("SET", "other", "v") == "OK"
+        plane.close_all()
+
+
+@pytest.mark.parametrize("is_read", [True, False], ids=["read", "dropped"])
+def test_keys_are_not_evicted_for_a_reply_that_is_gone(is_read: bool) -> None:
+    node = node_without_effect_recording(maxmemory=8 << 20, maxmemory_policy="volatile-lru")
+    node.call("SET", "k", "x" * (4 << 20))
+    for number in range(20):
+        node.call("SET", number, "x" * 100_000, "EX", 1000)
+    plane = DataPlane(node.machine)
+    plane._update_cached_time = lambda: None  # type: ignore[method-assign]
+    client = SocketPairClient(plane)
+    client.shrink_buffers()
+    with client.socket:
+        client.send(b"GET k\r\n")
+        plane.run_one_pass(plane.poller.poll(0))
+        node.tick()
+        node.machine.chores.run_until(lambda: False)
+        while is_read and client.session.buffered_output_bytes:
+            client.read_available()
+            plane.run_one_pass(plane.poller.poll(0))
+        if not is_read:
+            plane.close_connection(client.session.transport)
+        assert node.send(("SET", "new", "x" * 500_000), ("SET", "small", "v")) == ["OK", "OK"]
+        assert node.call("DBSIZE") == 23
         plane.close_all()
 
 
