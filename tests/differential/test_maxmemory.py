@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from clustrio.node.commands import load_families
 from clustrio.node.dispatch.registry import build_commands
 
 from ..support.engines import REDIS_8_8
@@ -26,6 +27,7 @@ SCRIPTS = [
 def generate_requests(redis: RawClient) -> Iterator[tuple[str, list[str]]]:
     """Yield a request for each command of both servers. Only its name and length are valid."""
     known = {reply.value for reply in redis.call("COMMAND", "LIST").items}
+    load_families()
     for container in build_commands().values():
         for command in container.subcommands.values() or [container]:
             if command.full_name.encode() in known:
@@ -44,6 +46,10 @@ def outcome(reply: Reply) -> object:
 def observe(server: ServerProcess, name: str, args: list[str]) -> list[object]:
     outcomes = []
     with client_of(server) as client:
+        # An earlier command may have been FLUSHALL.
+        client.call("CONFIG", "SET", "maxmemory", 0)
+        client.call("SET", "much", "x" * 100)
+        client.call("CONFIG", "SET", "maxmemory", 1)
         client.call("MULTI")
         outcomes.append(outcome(client.call(*args)))
         if name not in NEVER_RUN and name != "quit":
@@ -58,10 +64,6 @@ def observe(server: ServerProcess, name: str, args: list[str]) -> list[object]:
 
 def test_every_command_is_rejected_at_maxmemory_exactly_if_redis_rejects_it() -> None:
     with start_clustrio() as ours, REDIS_8_8.start() as theirs, client_of(theirs) as redis:
-        for server in (ours, theirs):
-            with client_of(server) as client:
-                client.call("SET", "much", "x" * 100)
-                client.call("CONFIG", "SET", "maxmemory", 1)
         observed = {
             name: (observe(ours, name, args), observe(theirs, name, args))
             for name, args in generate_requests(redis)
