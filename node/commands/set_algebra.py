@@ -7,7 +7,7 @@ affect the result.
 from ...slots.keyspec import key_range_spec, keynum_spec, single_key_spec
 from ..core import SetValue, difference, in_core, intersection, intersection_size, union
 from ..core.call.call import INTEGER_MAXIMUM, Call
-from ..core.types.sets import reply_combined_members, sets_at
+from ..core.types.sets import reply_combined_members, reply_intersection, sets_at
 from ..dispatch.registry import command_group, since
 from ..dispatch.session import Session
 from ..errors import LIMIT_NEGATIVE, NUMKEYS_EXCEEDS_ARGS, NUMKEYS_NOT_POSITIVE, SYNTAX_ERROR
@@ -48,8 +48,7 @@ def _store_result(session: Session, key: bytes, members: SetValue, event: bytes)
 @in_core
 def sinter(call: Call) -> None:
     """Returns the intersection of sets."""
-    sets = sets_at(call, 1)
-    reply_combined_members(call, intersection(sets), sets)
+    reply_intersection(call, sets_at(call, 1))
 
 
 @command("SUNION key...", "readonly", (key_range_spec(1, "RO", "ACCESS"),))

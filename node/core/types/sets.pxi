@@ -353,14 +353,31 @@ cdef int reply_all_members(Call call, SetValue members) except -1:
 
 
 cdef int reply_combined_members(Call call, SetValue result, list sets) except -1:
-    """Reply with the result of an operation on `sets`. See `sets.py`."""
+    """Reply with the union or difference of `sets`. See `sets.py`."""
     cdef MemberIterator walk
-    cdef SetValue source
     memset(&walk, 0, sizeof(MemberIterator))
-    for source in sets:
-        if source.encoding_id != INTSET:
-            result.start_rotated(&walk, call.store.member_order_seed)
-            break
+    if result.encoding_id != INTSET or not are_all_intsets(sets):
+        result.start_rotated(&walk, call.store.member_order_seed)
+    return reply_members_from(call, result, &walk)
+
+
+cdef bint are_all_intsets(list sets) except -1:
+    cdef SetValue each
+    for each in sets:
+        if each.encoding_id != INTSET:
+            return False
+    return True
+
+
+cdef int reply_intersection(Call call, list sets) except -1:
+    """Reply with the members that are in all of the sets. See `sets.py`."""
+    cdef SetValue smallest = smallest_set(sets)
+    cdef SetValue result = new_result_set(sets)
+    cdef MemberIterator walk
+    intersect(sets, smallest, result, INT64_MAX)
+    memset(&walk, 0, sizeof(MemberIterator))
+    if smallest.encoding_id == HASHTABLE:
+        result.start_rotated(&walk, call.store.member_order_seed)
     return reply_members_from(call, result, &walk)
 
 
@@ -391,24 +408,29 @@ cdef SetValue new_result_set(list sets):
 
 cpdef SetValue intersection(list sets):
     cdef SetValue result = new_result_set(sets)
-    intersect(sets, result, INT64_MAX)
+    intersect(sets, smallest_set(sets), result, INT64_MAX)
     return result
 
 
 def intersection_size(list sets not None, int64_t limit):
-    return intersect(sets, None, limit)
+    return intersect(sets, smallest_set(sets), None, limit)
 
 
-cdef int64_t intersect(list sets, SetValue result, int64_t limit) except -1:
-    """Count up to `limit` common members, and add them to `result` if there is one."""
+cdef inline SetValue smallest_set(list sets):
     cdef SetValue smallest = sets[0]
+    cdef SetValue other
+    for other in sets:
+        if other.size < smallest.size:
+            smallest = other
+    return smallest
+
+
+cdef int64_t intersect(list sets, SetValue smallest, SetValue result, int64_t limit) except -1:
+    """Count up to `limit` common members, and add them to `result` if there is one."""
     cdef SetValue other
     cdef int64_t count = 0
     cdef Member member
     cdef MemberIterator walk
-    for other in sets:
-        if other.size < smallest.size:
-            smallest = other
     # Most members fail the first lookup, so that one avoids the cost of iterating over a list.
     cdef list others = [each for each in sets if each is not smallest]
     cdef SetValue first = others.pop(0) if others else None

@@ -60,7 +60,7 @@ def test_set_in_a_hash_table_does_not_keep_its_insertion_order(size: int) -> Non
 
 
 @pytest.mark.parametrize("size", SIZES)
-@pytest.mark.parametrize("name", ["SUNION", "SINTER", "SDIFF"])
+@pytest.mark.parametrize("name", ["SUNION", "SDIFF"])
 def test_result_of_set_operation_does_not_keep_the_insertion_order(name: str, size: int) -> None:
     members = names(size, suffix=b"")
     other = "missing" if name == "SDIFF" else "s"
@@ -72,7 +72,19 @@ def test_result_of_set_operation_is_only_sorted_if_all_sets_are_intsets() -> Non
     node.call("SADD", "numbers", 10, 9, 1)
     node.call("SADD", "mixed", 1, 9, 10, "text")
     assert node.call("SUNION", "numbers", "missing") == [b"1", b"9", b"10"]
-    assert_reordered(node.call("SINTER", "numbers", "mixed"), [b"1", b"9", b"10"])
+    node.call("SADD", "words", "text")
+    assert_reordered(node.call("SDIFF", "mixed", "words"), [b"1", b"9", b"10"])
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_intersection_has_the_order_of_its_smallest_set(size: int) -> None:
+    members = names(size)
+    node = node_with(members)
+    node.call("SADD", "larger", *members, *range(10))
+    assert_reordered(node.call("SINTER", "larger", "s"), members)
+    node.call("SADD", "short", "c", "a", "b")
+    node.call("SADD", "larger", "a", "b", "c")
+    assert node.call("SINTER", "larger", "short") == node.call("SMEMBERS", "short")
 
 
 def test_small_hash_keeps_its_insertion_order() -> None:
