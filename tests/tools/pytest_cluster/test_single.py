@@ -109,8 +109,9 @@ def test_redis_options_apply_to_sentinel_and_to_factories_with_their_own_options
 
         def test_sentinel(redis_sentinel):
             assert redis_sentinel.config_get("hz") == {"hz": "11"}
+            assert redis_sentinel.config_get("save") == {"save": "3600 7"}
     """)
-    options = "hz=11 timeout=400 notify-keyspace-events= dbfilename='my dump.rdb'"
+    options = "hz=11 timeout=400 notify-keyspace-events= dbfilename='my dump.rdb' save='3600 7'"
     pytester.runpytest_subprocess(f"--redis-options={options}").assert_outcomes(passed=2)
 
 
