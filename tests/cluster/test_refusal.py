@@ -2,6 +2,7 @@
 
 import pytest
 
+from clustrio.gossip.model.config import Level
 from clustrio.node.cluster.options import gossip_config
 from clustrio.tools.local.cluster import LocalCluster, with_internal_options
 from clustrio.tools.local.internal_options import InternalOptions
@@ -68,7 +69,5 @@ def test_gossip_config_derives_fast_failover_and_prefers_restart(
     config = MemoryNode().machine.config
     vars(config).update(settings)
     derived = gossip_config(config, 16_379)
-    assert (derived.allows_fast_failover, derived.prefers_restart_to_failover) == (
-        suspects,
-        is_awaited,
-    )
+    assert derived.level is (Level.FAST_FAILOVER if suspects else Level.PROTECTIONS)
+    assert derived.prefers_restart_to_failover == is_awaited

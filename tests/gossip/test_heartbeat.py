@@ -15,7 +15,7 @@ from clustrio.gossip.heartbeats.sending import (
 )
 from clustrio.gossip.membership.links import connect_if_due
 from clustrio.gossip.model.commands import AddSlots, MeetNode, Replicate
-from clustrio.gossip.model.config import TICK_MS
+from clustrio.gossip.model.config import TICK_MS, Level
 from clustrio.gossip.model.liveness import parse_gossip_section
 from clustrio.gossip.model.state import ClusterState, Link, Node
 from clustrio.gossip.model.turn import NEVER, GossipTurn
@@ -246,7 +246,7 @@ def test_repeated_heartbeats_get_the_new_tip_of_a_replica_that_reports_no_offset
 @pytest.mark.parametrize("waited_ms", [0, TICK_MS - 1, TICK_MS])
 def test_primary_checks_a_silent_replica_once_its_reply_is_late(waited_ms: int) -> None:
     """Until then, the routine skips all ticks, so they mustn't have any effect."""
-    turn = Turn("a", {"config.allows_fast_failover": True, "a1.data_received_at": NOW - 600})
+    turn = Turn("a", {"config.level": Level.FAST_FAILOVER, "a1.data_received_at": NOW - 600})
     turn.state.start_awaiting_pong(turn.a1, NOW - waited_ms)
     host_checks.on_tick(turn)
     assert bool(turn.link_actions) == (waited_ms == TICK_MS)

@@ -26,6 +26,7 @@ from pathlib import Path
 import attrs
 
 from clustrio.gossip.model import commands
+from clustrio.gossip.model.config import Level
 from clustrio.gossip.model.events import Event
 from clustrio.gossip.model.inputs import LinkAccepted, MessageReceived
 from clustrio.gossip.model.nodes_conf import format_flags
@@ -295,6 +296,8 @@ def _parse_options(options: dict[str, str]) -> dict[str, object]:
     for name, text in options.items():
         if text in ("yes", "no"):
             values[name] = text == "yes"
+        elif name == "level":
+            values[name] = Level[text]
         else:
             values["node_timeout_ms" if name == "timeout" else name] = (
                 int(text) if text.isdigit() else text

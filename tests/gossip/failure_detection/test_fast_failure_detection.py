@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from clustrio.gossip.model import events
+from clustrio.gossip.model.config import Level
 
 from ...support.gossip_world import World
 
@@ -16,7 +17,8 @@ NODE_TIMEOUT_MS = 2_000
 
 def make_cluster(replicas: int, *, is_on: bool = True) -> World:
     world = World(assigns_distinct_epochs=True)
-    return world.cluster(3, replicas, node_timeout_ms=NODE_TIMEOUT_MS, allows_fast_failover=is_on)
+    level = Level.FAST_FAILOVER if is_on else Level.PROTECTIONS
+    return world.cluster(3, replicas, node_timeout_ms=NODE_TIMEOUT_MS, level=level)
 
 
 def run_until_all_slots_served(world: World) -> int:

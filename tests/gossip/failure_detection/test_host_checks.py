@@ -1,6 +1,7 @@
 """When the silence of a machine leads to a failover before the node timeout."""
 
 from clustrio.gossip.model import events
+from clustrio.gossip.model.config import Level
 from clustrio.gossip.protocol.messages import Ping
 
 from ...support.gossip_world import World
@@ -8,7 +9,7 @@ from ...support.gossip_world import World
 
 def make_cluster() -> World:
     world = World(assigns_distinct_epochs=True).cluster(
-        3, 1, node_timeout_ms=15_000, allows_fast_failover=True
+        3, 1, node_timeout_ms=15_000, level=Level.FAST_FAILOVER
     )
     world.run(5_000)
     return world

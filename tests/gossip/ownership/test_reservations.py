@@ -10,6 +10,7 @@ import pytest
 import clustrio.gossip
 from clustrio.gossip.actions.packets import broadcast_pong
 from clustrio.gossip.model import commands, events
+from clustrio.gossip.model.config import Level
 from clustrio.gossip.ownership import epoch_reservations
 from clustrio.gossip.protocol.messages import (
     FailoverAuthAck,
@@ -94,7 +95,7 @@ def test_candidate_that_missed_a_reservation_cannot_win_the_reserved_epoch() -> 
 
 @pytest.mark.slow
 def test_candidate_retries_promptly_if_epoch_reservation_overtakes_election() -> None:
-    world = World().cluster(3, 2, node_timeout_ms=5 * NODE_TIMEOUT_MS, allows_fast_failover=True)
+    world = World().cluster(3, 2, node_timeout_ms=5 * NODE_TIMEOUT_MS, level=Level.FAST_FAILOVER)
     best = world.sims["D"]
     sibling = world.sims["G"]
     world.sims["A"].own_offset += 10

@@ -6,6 +6,7 @@ import pytest
 
 from clustrio.gossip.model import invariants
 from clustrio.gossip.model.commands import Failover, Reset
+from clustrio.gossip.model.config import Level
 from clustrio.gossip.model.events import AssertionFailed
 from clustrio.gossip.model.failover_state import DataState, Phase, PhaseEvent
 from clustrio.gossip.model.outputs import PhaseChanged, StartHistoryBranch
@@ -106,7 +107,7 @@ def test_restarted_replica_enters_serving_phase_directly() -> None:
 
 @pytest.mark.slow
 def test_isolated_primary_is_fenced_then_rejoins_without_comparing_data() -> None:
-    world = formed_cluster(allows_fast_failover=True)
+    world = formed_cluster(level=Level.FAST_FAILOVER)
     sim = world.sims["A"]
     world.sims["D"].is_loading = True  # So that it can't be elected.
     world.cut("A")

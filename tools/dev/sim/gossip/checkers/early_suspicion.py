@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING, ClassVar
 
+from clustrio.gossip.model.config import Level
 from clustrio.gossip.model.events import (
     Event,
     HealthChanged,
@@ -78,5 +79,6 @@ class EarlySuspicionChecker(Checker):
         if subject.config.prefers_restart_to_failover and state.reaches_majority:
             self.fail(f"{description}, though it has asked to be waited for")
         for other in self.world.processes:
-            if not other.config.allows_fast_failover and not state.nodes[other.node_id].is_failing:
+            is_fast = other.config.level is Level.FAST_FAILOVER
+            if not is_fast and not state.nodes[other.node_id].is_failing:
                 self.fail(f"{description}, though {other.name} does not know that rule")
