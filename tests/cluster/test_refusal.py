@@ -4,6 +4,7 @@ import pytest
 
 from clustrio.gossip.model.config import Level
 from clustrio.node.cluster.options import gossip_config
+from clustrio.node.safeguards import ALL_SAFEGUARDS
 from clustrio.tools.local.cluster import LocalCluster, with_internal_options
 from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.local.node import myself_of
@@ -68,6 +69,6 @@ def test_gossip_config_derives_fast_failover_and_prefers_restart(
 ) -> None:
     config = MemoryNode().machine.config
     vars(config).update(settings)
-    derived = gossip_config(config, 16_379)
+    derived = gossip_config(config, 16_379, ALL_SAFEGUARDS)
     assert derived.level is (Level.FAST_FAILOVER if suspects else Level.PROTECTIONS)
     assert derived.prefers_restart_to_failover == is_awaited

@@ -1,9 +1,21 @@
 """Tests for planning a local cluster: slot ranges, seeded node IDs, nodes.conf and node options."""
 
-import pytest
+import sys
+from collections.abc import Callable
+from pathlib import Path
 
+import pytest
+from attrs import evolve
+
+from clustrio.gossip.model.config import Level
 from clustrio.gossip.model.nodes_conf import decode_nodes_conf
 from clustrio.gossip.protocol.messages import NodeFlag
+from clustrio.node import __main__ as server_program
+from clustrio.node.cluster.options import gossip_config
+from clustrio.node.config import Config
+from clustrio.node.dispatch.context import NodeContext
+from clustrio.node.runtime.server import Server
+from clustrio.node.runtime.system.log import RedisLog
 from clustrio.node.safeguards import ALL_SAFEGUARDS, NO_SAFEGUARDS
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.shape import (
@@ -87,3 +99,23 @@ def test_only_nodes_that_imitate_redis_have_no_safeguards(
     expected = ALL_SAFEGUARDS if has_safeguards else NO_SAFEGUARDS
     assert choose_safeguards(options, like_redis=like_redis) == expected
     assert ("cluster-refuse-stale-primary" not in dict(options)) == has_safeguards
+
+
+@pytest.mark.parametrize("fast_failover", ["auto", "yes", "no"])
+def test_clustrio_server_keeps_its_protections_with_the_directives_of_a_test_cluster(
+    fast_failover: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def serve(config: Config, path: str, make_server: Callable[..., Server]) -> int:
+        safeguards = make_server(config, RedisLog(), path).machine.parts[NodeContext].safeguards
+        assert safeguards == ALL_SAFEGUARDS
+        return gossip_config(config, 16_379, safeguards).level
+
+    plan = evolve(make_node_plans()[0], directory=tmp_path)
+    extra = [("cluster-fast-failover", fast_failover)]
+    directives = node_directives(plan, 700, extra, like_redis=True)
+    arguments = [arg for name, value in directives for arg in (f"--{name}", value)]
+    monkeypatch.setattr(sys, "argv", ["clustrio-server", *arguments])
+    monkeypatch.setattr(server_program, "serve", serve)
+    assert server_program.main() == (
+        Level.PROTECTIONS if fast_failover == "no" else Level.FAST_FAILOVER
+    )
