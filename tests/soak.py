@@ -40,6 +40,7 @@ JOBS: Final[Mapping[str, str]] = {
     **_FIRST_JOBS,
     # With this many runs, the simulator also fails if a kind of protocol event never happens.
     "real nodes in the simulator": "-m clustrio.tools sim cluster --runs 300 --seed {seed}000",
+    "test clusters": "-m clustrio.tools sim cluster --like-redis --runs 30 --seed {seed}000",
     "forks at rare events": "-m clustrio.tools sim cluster --runs 40 --forks 4 --seed {seed}0000",
     "the model of data histories": f"{_PYTEST} -n 0 --full-model --timeout 3600 "
     "tests/slots/history_model",

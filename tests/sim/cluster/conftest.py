@@ -11,9 +11,13 @@ from typing import Any
 import pytest
 
 from clustrio.gossip.membership.members import forget_node
+from clustrio.node.safeguards import ALL_SAFEGUARDS, NO_SAFEGUARDS
 from clustrio.tools.dev.sim.cluster.cli import BUGS
 from clustrio.tools.dev.sim.cluster.cluster import Cluster
-from clustrio.tools.dev.sim.cluster.configuration import CLASSIC_CLUSTER_DIRECTIVES
+from clustrio.tools.dev.sim.cluster.configuration import (
+    CLASSIC_CLUSTER_DIRECTIVES,
+    LIKE_REDIS_DIRECTIVES,
+)
 from clustrio.tools.dev.sim.cluster.isolation import ChildFailedError, run_in_simulated_child
 from clustrio.tools.dev.sim.common.bug_injection import inject_bugs
 
@@ -21,7 +25,7 @@ pytest.register_assert_rewrite(f"{__package__}.steps")
 
 
 class SimulatedClusterFactory:
-    """Starts simulated clusters; takes the arguments of `Cluster`."""
+    """Starts simulated clusters; takes the arguments of `Cluster`, and `like_redis`."""
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
@@ -29,7 +33,10 @@ class SimulatedClusterFactory:
 
     def __call__(self, *, formed: bool = True, **options: Any) -> Cluster:
         """Return a new cluster. Unless `formed` is false, it has already reached its shape."""
+        if like_redis := options.pop("like_redis", False):
+            options |= LIKE_REDIS_DIRECTIVES
         cluster = Cluster(**{"seed": self._seed, **options})
+        cluster.safeguards = NO_SAFEGUARDS if like_redis else ALL_SAFEGUARDS
         self.clusters.append(cluster)
         assert not formed or cluster.run_until_healthy(), "the cluster didn't form"
         return cluster

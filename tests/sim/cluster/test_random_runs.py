@@ -42,6 +42,12 @@ def test_sim_cluster_passes_for_sample_of_seeds(first: int, seed: int) -> None:
     assert re.search(r"^ +[1-9][\d,]*  replication link up$", run.stdout, re.MULTILINE)
 
 
+def test_test_cluster_neither_crashes_nor_stays_down(seed: int) -> None:
+    run = run_clustrio("sim", "cluster", "--like-redis", f"--seed={seed}", "--runs=2", "--jobs=1")
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert re.search(r"^Of [1-9][\d,]* faults", run.stdout, re.MULTILINE)
+
+
 @pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_sim_cluster_seed_gives_same_trace_in_separate_processes() -> None:

@@ -23,6 +23,7 @@ from ..common.parallel import SimulationJob, add_shared_options, parse_seed, run
 from ..common.verdict import Verdict
 from ..durable.bugs import BUGS as DURABLE_BUGS
 from .checks.known_limits import MAX_LIMITS_PER_1000_RUNS
+from .configuration import LIKE_REDIS_DIRECTIVES
 from .episodes import EPISODE_DESCRIPTIONS
 from .faults import FAULT_DESCRIPTIONS
 from .forks import FORK_EVENTS, ForkOptions
@@ -58,6 +59,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--episodes", type=int, metavar="N", help="end each run after at most N episodes")
     add("--forks", type=int, metavar="N", help="fork each run up to N times per kind of rare event")
     add("--fork-at", nargs="+", choices=FORK_EVENTS, help="fork only at these events")
+    add("--like-redis", action="store_true", help="check a test cluster for crashes and recovery")
     add("--fork", metavar="NAME", help="replay one fork of a run")
 
 
@@ -71,6 +73,7 @@ def run(options: Namespace) -> int:
     kind = ClusterKind.DURABLE.value if options.bug else options.kind
     overrides = {"faults": options.faults, "kind": kind, "bug": options.bug}
     overrides |= {"episodes": options.episodes, "fork": options.fork}
+    overrides["like-redis"] = options.like_redis
     fork_options = {"forks": options.forks, "fork-at": options.fork_at}
     jobs = [
         SimulationJob(seed + number, None, tuple((overrides | fork_options).items()))
@@ -117,9 +120,14 @@ def _settings_for_job(job: SimulationJob) -> Settings:
         [name for name in names if overrides["faults"] is None or name in overrides["faults"]]
         for names in (FAULT_DESCRIPTIONS, EPISODE_DESCRIPTIONS)
     )
-    settings = settings_from_seed(
-        job.seed, faults, episodes, overrides["kind"] and ClusterKind(overrides["kind"])
-    )
+    if overrides.get("like-redis"):
+        # The scripted episodes require our protections, so this only has random faults.
+        settings = settings_from_seed(job.seed, faults, (), ClusterKind.CLASSIC)
+        directives = {**settings.directives, **LIKE_REDIS_DIRECTIVES}
+        settings = evolve(settings, directives=directives, is_like_redis=True)
+    else:
+        kind = overrides["kind"] and ClusterKind(overrides["kind"])
+        settings = settings_from_seed(job.seed, faults, episodes, kind)
     return evolve(settings, max_episodes=overrides.get("episodes") or settings.max_episodes)
 
 
@@ -166,7 +174,7 @@ def _cli_args_for_job(job: SimulationJob) -> list[str]:
     for name in ("kind", "bug", "episodes", "fork"):
         if overrides.get(name) is not None:
             args += [f"--{name}", str(overrides[name])]
-    return args
+    return [*args, "--like-redis"] if overrides.get("like-redis") else args
 
 
 def run_job(job: SimulationJob, *, keeps_log: bool = False) -> RunOutcome:

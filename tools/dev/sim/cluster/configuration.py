@@ -21,6 +21,11 @@ CLASSIC_CLUSTER_DIRECTIVES: Final[dict[str, Any]] = {
     "cluster_enabled": "yes",
     **dict.fromkeys(("cluster_join", "cluster_secret", "cluster_shards", "cluster_replicas")),
 }
+#: The directives that `LocalCluster` adds with `like_redis`, whose nodes also have no safeguards.
+LIKE_REDIS_DIRECTIVES: Final[dict[str, Any]] = {
+    "cluster_fast_failover": "no",
+    "cluster_refuse_stale_primary": "no",
+}
 
 
 class MergedLog(RedisLog):

@@ -14,6 +14,7 @@ from attrs import Factory, define
 from clustrio.node.platforms.forking import call_in_child  # The real one, even after the switch.
 from clustrio.node.protocol_events import PersistenceStep, ProtocolEvent, SyncStep
 from clustrio.node.runtime.clients.containment import FailedAssertionError
+from clustrio.node.safeguards import NO_SAFEGUARDS
 
 from ..common.verdict import NotConverged, SimulationOutcome, Verdict, Violation
 from . import limits
@@ -88,6 +89,8 @@ class Run(Cluster):
         super().__init__(
             seed, shards, replicas, spares, enable_debug_command="yes", **settings.directives
         )
+        if settings.is_like_redis:
+            self.safeguards = NO_SAFEGUARDS
         self.latency_s = settings.latency_s
         self._settings = settings
         self._fork_options = fork_options
@@ -166,7 +169,8 @@ class Run(Cluster):
             raise NotConverged("forming", self.unsettled_reason())
         # Some rules depend on whether a node has any keys, so leave some shards empty.
         key_count = self.rng.choice([0, _UNTRACKED_KEY_COUNT, _UNTRACKED_KEY_COUNT])
-        self._untracked_keys = set(self.write_keys(key_count))
+        keys = self.write_keys(key_count)
+        self._untracked_keys = set(() if settings.is_like_redis else keys)
         self._checks.start()
         load = ClientLoad(self, settings, self._checks)
         self._load = load

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from clustrio.node.safeguards import NO_SAFEGUARDS
+
 from ...common.verdict import LimitReached, RunError, Violation
 from ..cluster import Cluster
 from .known_limits import KnownLimit
@@ -18,6 +20,8 @@ class ViolationReporter:
 
     def fail_job(self, invariant: str, text: str) -> None:
         """End the run at its next event. An exception raised here could be caught by a node."""
+        if self._cluster.safeguards == NO_SAFEGUARDS:
+            return  # Like Redis, a test cluster makes none of these guarantees.
         if self._limit is None:
             self._errors.append(Violation(invariant, text))
         else:
