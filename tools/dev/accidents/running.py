@@ -6,7 +6,16 @@ from typing import Any, Final
 
 from clustrio import LocalCluster, LocalSentinel
 
-from . import failovers, migrations, outages, replication, resources, restarts, sentinels
+from . import (
+    failovers,
+    migrations,
+    outages,
+    partitions,
+    replication,
+    resources,
+    restarts,
+    sentinels,
+)
 from .client import Observations
 from .declaring import Accident
 
@@ -17,9 +26,19 @@ REAL_SERVERS: Final = ("redis", "valkey")
 #: "test" is Clustrio with `like_redis=True`, and "production" is Clustrio without it.
 TARGETS: Final = (*REAL_SERVERS, "test", "production")
 RECORDS_PATH: Final = Path(__file__).with_name("observations.json")
+_MODULES: Final = (
+    restarts,
+    outages,
+    partitions,
+    replication,
+    failovers,
+    migrations,
+    resources,
+    sentinels,
+)
 ACCIDENTS: Final = {
     each.name: each
-    for module in (restarts, outages, replication, failovers, migrations, resources, sentinels)
+    for module in _MODULES
     for each in vars(module).values()
     if isinstance(each, Accident)
 }
