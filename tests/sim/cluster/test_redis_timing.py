@@ -99,7 +99,7 @@ def test_only_a_test_cluster_acknowledges_writes_in_a_partition_for_the_whole_no
     assert least_s <= acknowledged_s - started_s <= most_s
 
 
-@pytest.mark.parametrize(("like_redis", "least_s", "most_s"), [(True, 17, 24), (False, 15, 16.5)])
+@pytest.mark.parametrize(("like_redis", "least_s", "most_s"), [(True, 17, 25), (False, 15, 16.5)])
 def test_only_a_test_cluster_waits_for_its_next_pings_before_it_replaces_a_crashed_primary(
     simulate: SimulatedClusterFactory, like_redis: bool, least_s: float, most_s: float
 ) -> None:

@@ -207,8 +207,8 @@ def test_timeout_of_wait_does_not_count_against_the_lease(
         (fault_span("pause", 2000, 6000), 7300, ""),
         (fault_span("isolate", 2000, 8000), 3500, "deposed"),
         # Like Redis, a test cluster may only notice after one and a half node timeouts.
-        (fault_span("isolate", 2000, 8000), 5500, "deposed"),
-        (fault_span("isolate", 2000, 8000), 5700, ""),
+        (fault_span("isolate", 2000, 8000), 4000, "deposed"),
+        (fault_span("isolate", 2000, 8000), 4200, ""),
         (fault_span("partition", 2000, 8000, (1,), peers=(0, 4)), 3500, "deposed"),
         (fault_span("slow", 2000, 6000), 3000, "deposed"),
         (fault_span("fill_disk", 2000, 6000), 3000, ""),
