@@ -1,8 +1,8 @@
 """Decide what a candidate does while it has no majority (see `election`).
 
 As in Redis, it gives up after max(2T, 2 s), where T is the node timeout, and stands again
-max(4T, 4 s) after the start of that attempt. By default, that is an outage of a minute, so it asks
-again in a new epoch as soon as it can tell why the votes are missing:
+max(4T, 4 s) after the start of that attempt. By default, that is an outage of a minute, so above
+`Level.REDIS`, it asks again in a new epoch as soon as it can tell why the votes are missing:
 
 1. It was *overtaken*: another shard has won its epoch or started a later one, so the voters refuse
    its request. If a sibling has asked too, it lets that sibling finish.
@@ -14,6 +14,7 @@ from typing import Final
 
 from ..actions.failover_attempts import election_node_timeout_ms, end_election
 from ..model import events
+from ..model.config import Level
 from ..model.failover_state import Election
 from ..model.reasons import ElectionEndReason
 from ..model.state import Node
@@ -28,7 +29,8 @@ def retry_or_abandon(turn: GossipTurn, election: Election) -> None:
     waited_ms = turn.now - election.votes_requested_at
     # Once a rival's claim to the epoch has arrived, any votes for us should have arrived too.
     retry_ms = DELAY_PER_SHARD_MS if _is_epoch_taken(turn, election) else 2 * delay_step_ms(turn)
-    may_retry = election.early_retries < MAX_EARLY_RETRIES and waited_ms >= retry_ms
+    has_retries = turn.config.level > Level.REDIS and election.early_retries < MAX_EARLY_RETRIES
+    may_retry = has_retries and waited_ms >= retry_ms
     if may_retry and _is_overtaken(turn, election):
         _retry_by_rank(turn, election, ElectionEndReason.OVERTAKEN)
     elif may_retry and election.has_rival:
