@@ -70,9 +70,14 @@ def test_cached_functions_call_their_loaders_while_the_thread_is_blocked(cache: 
     def load_many(ids: list[object]) -> Mapping[object, Any]:
         return {1: "one"}
 
+    @cache.of("strict:{id}", absent_if=KeyError)
+    def strict(id: int) -> Any:
+        raise AssertionError("load_many replaces this function")
+
     batched.load_many(load_many)
+    strict.load_many(lambda ids: {id: load_many(ids)[id] for id in ids})
     with blocked(cache):
-        for function in (plain, batched):
+        for function in (plain, batched, strict):
             assert function(1) == "one"
             assert function.get_many([1, 2]) == {1: "one", 2: ABSENT}
         assert cache.blocking.get("started", "default") == "default"
@@ -115,8 +120,12 @@ def test_function_with_write_behind_fails_while_the_thread_is_blocked(cache: Cac
         return "older than the queue"
 
     row.writer(behind="1h")(lambda changes: None)
-    with blocked(cache), pytest.raises(UnavailableError):
-        row(1)
+    with blocked(cache):
+        with pytest.raises(UnavailableError):
+            row(1)
+        row.load_many(lambda ids: dict.fromkeys(ids, "older than the queue"))
+        with pytest.raises(UnavailableError):
+            row.get_many([1, 2])
 
 
 def test_loader_runs_once_if_the_thread_blocks_after_it(cache: Cache) -> None:
@@ -135,6 +144,35 @@ def test_loader_runs_once_if_the_thread_blocks_after_it(cache: Cache) -> None:
     with lock, impatience():
         assert value() == "loaded"
     assert len(loads) == 1
+
+
+@pytest.mark.parametrize("ids", [[1], [1, 2, 3]], ids=["call", "get_many"])
+@pytest.mark.parametrize("blocks", ["before", "after"])
+def test_batch_is_loaded_once_if_the_thread_blocks(
+    cache: Cache, blocks: str, ids: list[int]
+) -> None:
+    lock = threading.Lock()
+    loaded: list[list[object]] = []
+
+    def ttl(value: int) -> int:
+        with lock:
+            return 60
+
+    @cache.of("row:{id}", ttl=ttl)
+    def row(id: int) -> object:
+        raise AssertionError("load_many replaces this function")
+
+    @row.load_many
+    def load_many(ids: list[object]) -> Mapping[object, object]:
+        loaded.append(ids)
+        return {id: id for id in ids}
+
+    with blocked(cache) if blocks == "before" else impatience(), lock:
+        found = row.get_many(ids) if len(ids) > 1 else {1: row(1)}
+    assert found == {id: id for id in ids}
+    assert sum(map(len, loaded)) == len(ids)
+    # A busy event loop may split a batch.
+    assert blocks == "after" or loaded == [ids]
 
 
 @pytest.mark.parametrize(
