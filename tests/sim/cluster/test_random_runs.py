@@ -102,7 +102,16 @@ def test_missing_events_lists_events_that_no_simulation_run_triggered() -> None:
 
 @pytest.mark.parametrize(
     ("runs", "limits", "is_too_many"),
-    [(30, 1, False), (1000, 5, False), (1000, 6, True), (2000, 10, False), (2000, 11, True)],
+    [
+        (2, 1, False),
+        (2, 2, True),
+        (30, 1, False),
+        (30, 3, True),
+        (1000, 5, False),
+        (1000, 6, True),
+        (2000, 10, False),
+        (2000, 11, True),
+    ],
 )
 def test_series_has_a_budget_for_known_limits(runs: int, limits: int, is_too_many: bool) -> None:
     verdicts = [Verdict.LIMIT] * limits + [Verdict.OK] * (runs - limits)

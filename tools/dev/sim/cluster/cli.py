@@ -45,6 +45,7 @@ BUGS: Final[Mapping[str, Bug]] = {
 }
 #: In a series of this many unrestricted runs, every kind of protocol event must happen.
 _RUNS_TO_COVER_ALL_EVENT_KINDS: Final = 300
+_MIN_RUNS_PER_LIMIT: Final = 20
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -104,7 +105,7 @@ def run(options: Namespace) -> int:
             print(f"These events never happened, so nothing tested them: {', '.join(missing)}")
             return code or int(Verdict.STUCK)
         if has_too_many_limits(outcomes):
-            print(f"More than {MAX_LIMITS_PER_1000_RUNS} of 1,000 runs have reached a known limit.")
+            print("Too many runs have reached a known limit, whose cause may be hiding a bug.")
             return code or int(Verdict.LIMIT)
         return code
     print(_settings_for_job(jobs[0]))
@@ -143,7 +144,9 @@ def uncovered_event_kinds(outcomes: Sequence[RunOutcome]) -> list[str]:
 def has_too_many_limits(outcomes: Sequence[RunOutcome]) -> bool:
     """Return whether a series exceeds the budget for limits. A partial thousand counts in full."""
     count = sum(each.verdict is Verdict.LIMIT for each in outcomes)
-    return count > MAX_LIMITS_PER_1000_RUNS * math.ceil(len(outcomes) / 1000)
+    budget = MAX_LIMITS_PER_1000_RUNS * math.ceil(len(outcomes) / 1000)
+    # Otherwise, a short series would pass even if every run reached a limit.
+    return count > min(budget, math.ceil(len(outcomes) / _MIN_RUNS_PER_LIMIT))
 
 
 def _format_event_and_loss_counts(outcomes: Sequence[RunOutcome]) -> str:
