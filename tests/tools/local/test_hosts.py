@@ -29,6 +29,12 @@ if IS_LINUX and not USES_LINUX_FEATURES:
     HABITS.remove("mock_open")
 
 
+def habits_for(guest: str) -> list[str]:
+    """Return the habits that a guest supports."""
+    # A cache leaves the garbage collector alone, so finalizers may run in its thread.
+    return [each for each in HABITS if each != "finalizers" or not guest.endswith("cache")]
+
+
 @pytest.fixture(scope="module")
 def comma_locale(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
     """Return the environment variables that provide a locale with a decimal comma."""
@@ -57,12 +63,14 @@ def run_python(*args: str, variables: Mapping[str, str] | None = None) -> None:
 
 
 @pytest.mark.ci_cases("*-all")
-@pytest.mark.parametrize("habit", ["all", *HABITS])
-@pytest.mark.parametrize("guest", host_program.GUESTS)
+@pytest.mark.parametrize(
+    ("guest", "habit"),
+    [(guest, habit) for guest in host_program.GUESTS for habit in ["all", *habits_for(guest)]],
+)
 def test_guest_and_application_do_not_affect_each_other(
     guest: str, habit: str, request: pytest.FixtureRequest
 ) -> None:
-    habits = HABITS if habit == "all" else [habit]
+    habits = habits_for(guest) if habit == "all" else [habit]
     variables = request.getfixturevalue("comma_locale") if "decimal_comma" in habits else {}
     # Running it as a module would import this package, and with it parts of Clustrio.
     run_python("-P", host_program.__file__, guest, *habits, variables=variables)
