@@ -87,9 +87,10 @@ def test_replica_may_be_behind_until_tcp_resends_its_confirmation_of_a_full_sync
     assert cluster.run_until(lambda: replica.string_values() == primary.string_values(), 10)
 
 
+@pytest.mark.parametrize("is_primary_down", [False, True])
 @pytest.mark.parametrize("has_primary_lost_its_data", [True, False])
 def test_empty_replica_may_only_replace_a_primary_that_has_lost_its_data_too(
-    simulate: SimulatedClusterFactory, has_primary_lost_its_data: bool
+    simulate: SimulatedClusterFactory, has_primary_lost_its_data: bool, is_primary_down: bool
 ) -> None:
     cluster = simulate.classic(1, 0, 0, appendonly="no", save="3600 1", repl_diskless_sync_delay=0)
     primary, replica = shard_of(cluster, "{b}")
@@ -112,6 +113,8 @@ def test_empty_replica_may_only_replace_a_primary_that_has_lost_its_data_too(
         assert cluster.run(5, lambda: replica.is_loaded and replica.is_primary)
     else:
         assert cluster.run(1, lambda: replica.is_loaded)
+    if is_primary_down:
+        primary.kill()
     election = Promotion(
         primary.node_id, is_takeover=False, is_forced=False, is_planned=False, started_at_s=0
     )

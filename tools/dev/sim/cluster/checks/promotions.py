@@ -247,7 +247,7 @@ class PromotionChecks:
         """Return whether a node without any data has replaced a primary that may have some."""
         if self._has_synced(node) or node.server_state_machine.keyspace.key_count():
             return False
-        former = self._cluster.node_with_id(promotion.former_primary_id)
+        former = self._cluster.node_with_id_even_if_down(promotion.former_primary_id)
         if former is None or not former.gossip_state.myself.requests_replacement:
             return True
         return bool(stored_writes.tokens_in_memory(former, tag))
