@@ -25,24 +25,31 @@ from clustrio.node.runtime.system.crashes import run_or_exit_without_memory
 from clustrio.node.runtime.system.log import RedisLog
 
 blocks = []
-is_full = threading.Event()
+has_thread_started = threading.Event()
 last_statement = compile(sys.argv[1], "argument", "exec")
+
+def block_forever():
+    # If the thread ended, it would free enough memory for the last statement.
+    lock = threading.Lock()
+    lock.acquire()
+    has_thread_started.set()
+    lock.acquire()
 
 async def fill_memory():
     await trio.testing.wait_all_tasks_blocked()
+    has_thread_started.wait()
     limit = psutil.Process().memory_info().vms
     resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
     with contextlib.suppress(MemoryError):
         while True:
             blocks.append(bytes(50_000))
-    is_full.set()
     exec(last_statement)
     await trio.sleep_forever()
 
 async def main():
     async with trio.open_nursery() as nursery:
-        # This wait can't be canceled, and needs a task of trio to end.
-        nursery.start_soon(threads.run_in_thread, is_full.wait)
+        # This wait can't be canceled.
+        nursery.start_soon(threads.run_in_thread, block_forever)
         nursery.start_soon(fill_memory)
 
 run_or_exit_without_memory(main, RedisLog(""))
