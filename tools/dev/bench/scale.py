@@ -1,4 +1,4 @@
-"""Measures a cluster of 100 real nodes: the time to form it, its idle costs, and failovers."""
+"""Measures a cluster of 50 real nodes: the time to form it, its idle costs, and failovers."""
 
 import re
 import statistics
@@ -47,7 +47,8 @@ class _RunSize:
     idle_s: float
 
 
-_FULL_RUN: Final = _RunSize(cluster_count=2, shard_count=50, fault_count=3, idle_s=30.0)
+#: Twice as many nodes overload two cores, so that they declare each other failed.
+_FULL_RUN: Final = _RunSize(cluster_count=2, shard_count=25, fault_count=3, idle_s=30.0)
 _QUICK_RUN: Final = _RunSize(cluster_count=1, shard_count=4, fault_count=1, idle_s=5.0)
 
 
@@ -133,4 +134,4 @@ def _publish(results: SectionResults) -> Iterator[Publication]:
     yield Table("scale", rows)
 
 
-SCALE: Final = Section("scale", "a cluster of 100 real nodes", 14, _cases, _publish)
+SCALE: Final = Section("scale", "a cluster of 50 real nodes", 6, _cases, _publish)
