@@ -78,14 +78,11 @@ def summary_tables(results: Mapping[str, SectionResults]) -> list[Table]:
     rows = [["Measurement", *map(results["commands"].label, _SERVERS)]]
     for row in _ROWS:
         rows.append([row.label, *(row.cell(results[row.section], server) for server in _SERVERS)])
-    sections = [row.section for row in _ROWS]
-
-    def caption(*names: str) -> str:
-        provenance = format_provenance(*(results[name].conditions for name in names))
-        return f"Medians of three runs {provenance}. Ignore differences below 20%."
-
+    provenance = format_provenance(*(results[row.section].conditions for row in _ROWS))
+    caption = f"Medians of three runs {provenance}. Ignore differences below 20%."
+    # The README has no room for a separate note about the startup time below its table.
+    startup_note = f"Startup was timed {format_provenance(results['startup'].conditions)}."
     return [
-        # The README has no room for a separate note about the startup time below its table.
-        Table("summary", rows, "README.md", caption(*sections, "startup")),
-        Table("summary", rows, BENCHMARK_PAGE, caption(*sections)),
+        Table("summary", rows, "README.md", f"{caption} {startup_note}"),
+        Table("summary", rows, BENCHMARK_PAGE, caption),
     ]
