@@ -551,6 +551,9 @@ def test_memory_error_while_discarding_input_only_closes_the_client(timed: Timed
     assert not timed.plane.connections
 
 
+@pytest.mark.skipif(
+    not core.IS_COMPILED, reason="the pure-Python core does not ask for memory in advance"
+)
 def test_queued_client_gets_out_of_memory_error_after_its_earlier_replies(
     timed: TimedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
