@@ -63,26 +63,17 @@ def run_or_exit_without_memory(
             log.warning("Fatal: out of memory. Set maxmemory well below what the process may use.")
             process.exit_now(1)
 
-    has_returned = False
-
     async def watch_trio() -> None:
         # When one of trio's internal tasks fails, all other tasks are canceled. A shielded wait for
         # a thread then never ends, so the exception would never reach `run_main`.
-        try:
+        with exit_on_out_of_memory():
             await trio.sleep_forever()
-        finally:
-            if not has_returned:
-                with exit_on_out_of_memory():
-                    bytearray(_OOM_LOG_RESERVE_BYTES)  # Raises MemoryError if that was the cause.
 
     async def run_main() -> int:
-        nonlocal has_returned
         trio.lowlevel.spawn_system_task(watch_trio)
         # Exit before trio shuts down: without memory, it can wait forever for one of its own tasks.
         with exit_on_out_of_memory():
-            exit_code = await main()
-        has_returned = True
-        return exit_code
+            return await main()
 
     with reserve, exit_on_out_of_memory():
         return trio.run(run_main, clock=clock)
@@ -93,6 +84,9 @@ def _is_out_of_memory(failure: BaseException | None) -> bool:
         return False
     if isinstance(failure, BaseExceptionGroup):
         return any(map(_is_out_of_memory, failure.exceptions))
+    if isinstance(failure, trio.Cancelled):
+        # The reason names the exception of the task whose failure caused the cancellation.
+        return MemoryError.__name__ in (failure.reason or "")
     return (
         isinstance(failure, MemoryError)
         or (isinstance(failure, OSError) and failure.errno == errno.ENOMEM)

@@ -25,42 +25,51 @@ from clustrio.node.runtime.system.crashes import run_or_exit_without_memory
 from clustrio.node.runtime.system.log import RedisLog
 
 blocks = []
+original_limits = resource.getrlimit(resource.RLIMIT_AS)
 has_thread_started = threading.Event()
+has_failed = threading.Event()
 last_statement = compile(sys.argv[1], "argument", "exec")
 
-def block_forever():
-    # If the thread ended, it would free enough memory for the last statement.
-    lock = threading.Lock()
-    lock.acquire()
+class LiftLimit(trio.abc.Instrument):
+    def task_exited(self, task):
+        resource.setrlimit(resource.RLIMIT_AS, original_limits)
+
+def wait_for_failure():
     has_thread_started.set()
-    lock.acquire()
+    has_failed.wait()
 
 async def fill_memory():
     await trio.testing.wait_all_tasks_blocked()
     has_thread_started.wait()
     limit = psutil.Process().memory_info().vms
-    resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
+    resource.setrlimit(resource.RLIMIT_AS, (limit, original_limits[1]))
     with contextlib.suppress(MemoryError):
         while True:
             blocks.append(bytes(50_000))
-    exec(last_statement)
-    await trio.sleep_forever()
+    try:
+        exec(last_statement)
+        await trio.sleep_forever()
+    finally:
+        # A thread that ended earlier could free enough memory to prevent the failure.
+        has_failed.set()
 
 async def main():
     async with trio.open_nursery() as nursery:
-        # This wait can't be canceled.
-        nursery.start_soon(threads.run_in_thread, block_forever)
+        # This wait can't be canceled, and needs a task of trio to end.
+        nursery.start_soon(threads.run_in_thread, wait_for_failure)
         nursery.start_soon(fill_memory)
 
 run_or_exit_without_memory(main, RedisLog(""))
 """
+#: The task of trio that runs the callback allocates a buffer of 64 KB.
+WAKE_TRIO = "trio.lowlevel.current_trio_token().run_sync_soon(int)"
 
 
 @pytest.mark.skipif(not IS_LINUX, reason="limits the address space")
 @pytest.mark.parametrize(
     "last_statement",
-    ["bytes(50_000)", "trio.lowlevel.current_trio_token().run_sync_soon(int)"],
-    ids=["in our task", "in a task of trio"],
+    ["bytes(50_000)", WAKE_TRIO, f"trio.lowlevel.add_instrument(LiftLimit()); {WAKE_TRIO}"],
+    ids=["in our task", "in a task of trio", "only for a moment"],
 )
 def test_process_without_memory_logs_that_and_exits(last_statement: str) -> None:
     command = [sys.executable, "-c", EXHAUSTING_PROGRAM, last_statement]
