@@ -305,6 +305,23 @@ def test_lost_write_is_excused_if_failover_was_forced_before_replica_had_caught_
     assert lost_values_and_reasons(run_history) == [(1, reason)]
 
 
+@pytest.mark.parametrize(
+    ("acknowledged_ms", "is_forced", "reason"),
+    [(5050, True, "deposed"), (5050, False, ""), (3500, True, ""), (6500, True, "")],
+)
+def test_forced_failover_without_other_faults_only_excuses_writes_in_flight(
+    acknowledged_ms: int, *, is_forced: bool, reason: str
+) -> None:
+    failover = fault_span("failover", 5000, 5100, (3,), is_forced=is_forced)
+    run_history = make_history(
+        [write_op("k", 1, acknowledged_ms)],
+        [final_read("k", [])],
+        [failover],
+        [PROMOTED_REPLICA_VIEW],
+    )
+    assert lost_values_and_reasons(run_history) == [(1, reason)]
+
+
 @pytest.mark.parametrize(("targets", "reason"), [((3, 4), "deposed"), ((4, 3), ""), ((), "")])
 def test_forced_failover_only_excuses_losses_for_its_first_target(
     targets: tuple[int, ...], reason: str

@@ -94,27 +94,28 @@ def _failures_while_successor_lags(history: History) -> Iterator[_NodeFailure]:
                     yield _NodeFailure(node, failure, behind)
 
 
-def _forced_failovers_to_lagging_replicas(history: History) -> Iterator[_NodeFailure]:
-    """Yield a failure of the primary if its replica was forced to take over before a sync."""
+def _forced_failovers(history: History) -> Iterator[_NodeFailure]:
+    """Yield a failure of the primary for each failover that didn't wait for the replica."""
     for failover in history.faults:
         if not (failover.is_forced and failover.nodes):
             continue
         replica = failover.nodes[0]  # A plan may select several, but only the first is promoted.
-        for earlier in history.faults:
-            if (
-                earlier.kind in PROCESS_FAULTS + PARTITION_FAULTS
-                and replica in (*earlier.nodes, *earlier.peers)
-                and _may_still_be_syncing(earlier, failover.start_ms)
-            ):
-                failure = Failure(
-                    "partition",
-                    failover.start_ms,
-                    failover.end_ms,
-                    replication_stopped_ms=earlier.start_ms,
-                )
-                # The primary is whichever node served a slot that the replica then took over.
-                for node in {each.node for each in history.operations} - {replica}:
-                    yield _NodeFailure(node, failure, frozenset({replica}))
+        interruptions_ms = (
+            earlier.start_ms
+            for earlier in history.faults
+            if earlier.kind in PROCESS_FAULTS + PARTITION_FAULTS
+            and replica in (*earlier.nodes, *earlier.peers)
+            and _may_still_be_syncing(earlier, failover.start_ms)
+        )
+        failure = Failure(
+            "partition",
+            failover.start_ms,
+            failover.end_ms,
+            replication_stopped_ms=min(interruptions_ms, default=inf),
+        )
+        # The primary is whichever node served a slot that the replica then took over.
+        for node in {each.node for each in history.operations} - {replica}:
+            yield _NodeFailure(node, failure, frozenset({replica}))
 
 
 def _may_still_be_syncing(fault: FaultSpan, at_ms: float) -> bool:
@@ -145,7 +146,7 @@ class LossWindows:
         self._failures = [
             *(each for fault in history.faults for each in _node_failures(fault, history)),
             *_failures_while_successor_lags(history),
-            *_forced_failovers_to_lagging_replicas(history),
+            *_forced_failovers(history),
         ]
         self._migrations = list(_interrupted_migrations(history))
 
