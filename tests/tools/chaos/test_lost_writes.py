@@ -322,6 +322,26 @@ def test_forced_failover_without_other_faults_only_excuses_writes_in_flight(
     assert lost_values_and_reasons(run_history) == [(1, reason)]
 
 
+def test_forced_failover_excuses_no_loss_in_a_slot_that_the_replica_only_gains_later() -> None:
+    write = write_op("k", 1, 5050)
+    promoted = evolve(view_span(3, 5100, 7000), slots=((write.slot + 1, 16383),))
+    run_history = make_history(
+        [write],
+        [final_read("k", [])],
+        [fault_span("failover", 5000, 5100, (3,), is_forced=True)],
+        [promoted, view_span(3, 7100, 9000)],
+    )
+    assert lost_values_and_reasons(run_history) == [(1, "")]
+
+
+def test_forced_failover_that_was_given_up_excuses_no_loss() -> None:
+    failover = fault_span("failover", 1000, 8000, (3,), is_forced=True, has_happened=False)
+    run_history = make_history(
+        [write_op("k", 1, 2500)], [final_read("k", [])], [failover], [PROMOTED_REPLICA_VIEW]
+    )
+    assert lost_values_and_reasons(run_history) == [(1, "")]
+
+
 @pytest.mark.parametrize(("targets", "reason"), [((3, 4), "deposed"), ((4, 3), ""), ((), "")])
 def test_forced_failover_only_excuses_losses_for_its_first_target(
     targets: tuple[int, ...], reason: str

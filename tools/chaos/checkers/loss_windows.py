@@ -19,7 +19,7 @@ from ..allowed_loss import (
     LossWindow,
     allowed_loss,
 )
-from ..history import FaultSpan, History, Operation
+from ..history import FaultSpan, History, NodeViewSpan, Operation
 
 #: How long a replica may take to follow its primary again after a fault.
 RESYNC_ALLOWANCE_MS: Final = 3000.0
@@ -34,6 +34,8 @@ class _NodeFailure:
     failure: Failure
     #: One of these nodes must have taken over. None means any node.
     successors: frozenset[int] | None = None
+    #: The successor's first view as a primary, if it can only have taken over the slots in it.
+    promotion: NodeViewSpan | None = None
 
 
 def _detection_ms(timeout_ms: int) -> float:
@@ -97,9 +99,12 @@ def _failures_while_successor_lags(history: History) -> Iterator[_NodeFailure]:
 def _forced_failovers(history: History) -> Iterator[_NodeFailure]:
     """Yield a failure of the primary for each failover that didn't wait for the replica."""
     for failover in history.faults:
-        if not (failover.is_forced and failover.nodes):
+        if not (failover.is_forced and failover.has_happened and failover.nodes):
             continue
         replica = failover.nodes[0]  # A plan may select several, but only the first is promoted.
+        promotion = _first_view_as_primary(history, replica, failover.start_ms)
+        if promotion is None:
+            continue
         interruptions_ms = (
             earlier.start_ms
             for earlier in history.faults
@@ -115,7 +120,16 @@ def _forced_failovers(history: History) -> Iterator[_NodeFailure]:
         )
         # The primary is whichever node served a slot that the replica then took over.
         for node in {each.node for each in history.operations} - {replica}:
-            yield _NodeFailure(node, failure, frozenset({replica}))
+            yield _NodeFailure(node, failure, promotion=promotion)
+
+
+def _first_view_as_primary(history: History, node: int, since_ms: float) -> NodeViewSpan | None:
+    views = (
+        view
+        for view in history.views
+        if view.node == node and view.role == "primary" and view.end_ms > since_ms
+    )
+    return min(views, key=lambda view: view.start_ms, default=None)
 
 
 def _may_still_be_syncing(fault: FaultSpan, at_ms: float) -> bool:
@@ -195,7 +209,7 @@ class LossWindows:
         for each in self._failures:
             if each.node == operation.node:
                 window = allowed_loss(each.failure, moment_ms, is_confirmed=is_confirmed)
-                if window and self._was_slot_taken_over(operation, window, each.successors):
+                if window and self._was_slot_taken_over(operation, window, each):
                     return window
         for slots, failure in self._migrations:
             window = allowed_loss(failure, moment_ms, is_confirmed=is_confirmed)
@@ -204,15 +218,16 @@ class LossWindows:
         return None
 
     def _was_slot_taken_over(
-        self, operation: Operation, window: LossWindow, successors: frozenset[int] | None
+        self, operation: Operation, window: LossWindow, failure: _NodeFailure
     ) -> bool:
         """Return whether another node served the slot after the window started."""
         slot = operation.slot
+        views = self._history.views if failure.promotion is None else [failure.promotion]
         return any(
             view.node != operation.node
-            and (successors is None or view.node in successors)
+            and (failure.successors is None or view.node in failure.successors)
             and view.role == "primary"
             and view.end_ms > window.start_ms
             and any(first <= slot <= last for first, last in view.slots)
-            for view in self._history.views
+            for view in views
         )
