@@ -244,8 +244,9 @@ test-setups: $(TEST_TOOLS) ## run `make up` and `make test` in fresh copies; nee
 	$(BIN)/python -m clustrio.tools.dev.release.setups $(SETUPS_ARGUMENTS)
 
 # This installs a pytest plugin that slows every later start of pytest by a second.
+# langchain-redis works on Python 3.14, although its metadata excludes it. uv ignores that limit too.
 test-langchain: install ## test the LangChain example
-	@$(PIP_LOCKED) $(LOCKS)/langchain.txt
+	@$(PIP_LOCKED) $(LOCKS)/langchain.txt --ignore-requires-python
 	$(BIN)/python -m pytest tests/test_readmes.py -k langchain
 
 test-kubernetes: install ## test the Helm chart on Kubernetes; needs root (KUBERNETES_ARGUMENTS=--help)
