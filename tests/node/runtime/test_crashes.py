@@ -61,7 +61,7 @@ async def main():
 
 run_or_exit_without_memory(main, RedisLog(""))
 """
-#: The task of trio that runs the callback allocates a buffer of 64 KB.
+#: Wakes trio's callback task, which then allocates a 64 KB buffer.
 WAKE_TRIO = "trio.lowlevel.current_trio_token().run_sync_soon(int)"
 
 

@@ -309,7 +309,7 @@ def test_lost_write_is_excused_if_failover_was_forced_before_replica_had_caught_
     ("acknowledged_ms", "is_forced", "reason"),
     [(5050, True, "deposed"), (5050, False, ""), (3500, True, ""), (6500, True, "")],
 )
-def test_forced_failover_without_other_faults_only_excuses_writes_in_flight(
+def test_forced_failover_without_other_faults_only_excuses_writes_within_a_second(
     acknowledged_ms: int, *, is_forced: bool, reason: str
 ) -> None:
     failover = fault_span("failover", 5000, 5100, (3,), is_forced=is_forced)

@@ -5,7 +5,7 @@ if it interrupted the slot's migration. `allowed_loss` decides which operations 
 anomaly violates a guarantee.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from math import inf
 from typing import Final
 
@@ -32,10 +32,8 @@ PARTITION_FAULTS: Final = ("disconnect", "isolate", "partition", "ring")
 class _NodeFailure:
     node: int
     failure: Failure
-    #: One of these nodes must have taken over. None means any node.
-    successors: frozenset[int] | None = None
-    #: The successor's first view as a primary, if it can only have taken over the slots in it.
-    promotion: NodeViewSpan | None = None
+    #: One of these views must show that another node has taken over.
+    successor_views: Sequence[NodeViewSpan]
 
 
 def _detection_ms(timeout_ms: int) -> float:
@@ -70,7 +68,7 @@ def _node_failures(fault: FaultSpan, history: History) -> Iterator[_NodeFailure]
         failure = Failure("partition", fault.start_ms, fault.end_ms, _lease_ms(fault, history))
     else:
         return
-    yield from (_NodeFailure(node, failure) for node in {*fault.nodes, *fault.peers})
+    yield from (_NodeFailure(node, failure, history.views) for node in {*fault.nodes, *fault.peers})
 
 
 def _failures_while_successor_lags(history: History) -> Iterator[_NodeFailure]:
@@ -92,8 +90,9 @@ def _failures_while_successor_lags(history: History) -> Iterator[_NodeFailure]:
                     replication_stopped_ms=earlier.start_ms,
                 )
                 for node in {*fault.nodes, *fault.peers}:
-                    behind = frozenset({*earlier.nodes, *earlier.peers} - {node})
-                    yield _NodeFailure(node, failure, behind)
+                    behind = {*earlier.nodes, *earlier.peers} - {node}
+                    views = [view for view in history.views if view.node in behind]
+                    yield _NodeFailure(node, failure, views)
 
 
 def _forced_failovers(history: History) -> Iterator[_NodeFailure]:
@@ -120,7 +119,7 @@ def _forced_failovers(history: History) -> Iterator[_NodeFailure]:
         )
         # The primary is whichever node served a slot that the replica then took over.
         for node in {each.node for each in history.operations} - {replica}:
-            yield _NodeFailure(node, failure, promotion=promotion)
+            yield _NodeFailure(node, failure, [promotion])
 
 
 def _first_view_as_primary(history: History, node: int, since_ms: float) -> NodeViewSpan | None:
@@ -209,7 +208,7 @@ class LossWindows:
         for each in self._failures:
             if each.node == operation.node:
                 window = allowed_loss(each.failure, moment_ms, is_confirmed=is_confirmed)
-                if window and self._was_slot_taken_over(operation, window, each):
+                if window and self._was_slot_taken_over(operation, window, each.successor_views):
                     return window
         for slots, failure in self._migrations:
             window = allowed_loss(failure, moment_ms, is_confirmed=is_confirmed)
@@ -218,14 +217,12 @@ class LossWindows:
         return None
 
     def _was_slot_taken_over(
-        self, operation: Operation, window: LossWindow, failure: _NodeFailure
+        self, operation: Operation, window: LossWindow, views: Sequence[NodeViewSpan]
     ) -> bool:
         """Return whether another node served the slot after the window started."""
         slot = operation.slot
-        views = self._history.views if failure.promotion is None else [failure.promotion]
         return any(
             view.node != operation.node
-            and (failure.successors is None or view.node in failure.successors)
             and view.role == "primary"
             and view.end_ms > window.start_ms
             and any(first <= slot <= last for first, last in view.slots)
