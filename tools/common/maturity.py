@@ -85,7 +85,7 @@ FEATURES: Final[Mapping[Maturity, tuple[Feature, ...]]] = {
             "operate/backups.md",
             ("command CLUSTER MARKBACKUP", "shell cluster backup", "shell cluster restore"),
         ),
-        Feature("imports", "compare/moving.md#2-copy-the-data", ("shell cluster import",)),
+        Feature("imports", "compare/migration.md#2-copy-the-data", ("shell cluster import",)),
         Feature(
             "the HTTP port and metrics",
             "reference/http.md",
@@ -151,7 +151,7 @@ FEATURES: Final[Mapping[Maturity, tuple[Feature, ...]]] = {
         ),
         Feature(
             "the cache's write-behind and outbox",
-            "cache/changing.md#using-a-writer-or-an-outbox-table",
+            "cache/updates.md#using-a-writer-or-an-outbox-table",
         ),
         Feature(
             "`pytest --redis-faults`",

@@ -38,7 +38,7 @@ FIRST_SHARD_KEY = "{06S}"
 SECOND_SHARD_KEY = "list"
 #: Longer than any scenario.
 FOREVER_S = 1000
-#: These mark a test that calls `pytest.fail` because of a limit in docs/pages/how/history.md. A
+#: These mark a test that calls `pytest.fail` because of a limit in docs/pages/how/consistency.md. A
 #: limit is only shared if the same faults do the same harm on Redis, at the default node timeout.
 SHARED_LIMIT = pytest.mark.xfail(
     reason="a known limit that Redis shares", raises=pytest.fail.Exception, strict=True

@@ -11,7 +11,7 @@ from .results import Conditions, Sample, SectionResults
 
 BENCHMARK_PAGE: Final = "tools/dev/bench/README.md"
 GOALS_PAGE: Final = "docs/pages/how/goals.md"
-LIMITATIONS_PAGE: Final = "docs/pages/compare/others.md"
+LIMITATIONS_PAGE: Final = "docs/pages/compare/limitations.md"
 _PLACEHOLDER: Final = re.compile(r"\{(\w+)\}")
 _NUMBER_PATTERN: Final = r"\d(?:[\d,.]*\d)?"
 _COMMIT_PATTERN: Final = r"[0-9a-f]{8,}"

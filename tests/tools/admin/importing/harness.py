@@ -25,7 +25,9 @@ from ....support.waiting import GENEROUS_TIMEOUT_S, wait_for
 
 Deployment = ServerProcess | LocalCluster
 Command = Sequence[Any]
-MIGRATION_GUIDE_PATH: Final = Path(__file__).resolve().parents[4] / "docs/pages/compare/moving.md"
+MIGRATION_GUIDE_PATH: Final = (
+    Path(__file__).resolve().parents[4] / "docs/pages/compare/migration.md"
+)
 #: It has to be escaped in a URL.
 PASSWORD: Final = "se@cret"
 #: Generous, so that a busy machine doesn't cause a reconnection.

@@ -4,7 +4,7 @@ A limit excuses no check. The check fails and the run ends as usual, so no other
 the aftermath. The failure is only renamed, and only if the limit's cause has been observed on the
 very nodes that the check examines (see `ViolationReporter.attribute_to`).
 
-Each limit needs a strict expected failure, and an entry in docs/pages/how/history.md. It only
+Each limit needs a strict expected failure, and an entry in docs/pages/how/consistency.md. It only
 counts as shared with Redis if the same faults do the same harm there, at the default node timeout.
 """
 
