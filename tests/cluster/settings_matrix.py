@@ -17,8 +17,8 @@ from clustrio.node.cluster_client.nodes import (
 )
 from clustrio.node.platforms import children
 from clustrio.tools.common.wire import Argument, CallError, RespConnection, connect
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, fast_launchers
 from clustrio.tools.local.ports import BUS_PORT_OFFSET, reserve_port
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, fast_launchers
 
 from ..support.slow_link import slow_link
 from ..support.tls import Certificates

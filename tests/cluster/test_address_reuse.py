@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from clustrio.tools.local.bootstrap import form_cluster, running_node_processes
+from clustrio.tools.dev.bootstrap import form_cluster, running_node_processes
 from clustrio.tools.local.node import Node, cluster_nodes_of
 
 from ..support.servers import client_of, start_clustrio

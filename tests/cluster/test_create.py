@@ -3,7 +3,7 @@
 import pytest
 
 from clustrio.node.cluster_client.nodes import parse_nodes
-from clustrio.tools.local.bootstrap import (
+from clustrio.tools.dev.bootstrap import (
     running_node_processes,
     wait_for_agreement,
     wait_until_ready,

@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from clustrio.node.cluster_client.nodes import FAIL, PFAIL
-from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
+from clustrio.tools.dev.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node, cluster_nodes_of
 from clustrio.tools.local.views import wait_while_pending
 

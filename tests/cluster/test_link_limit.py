@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
+from clustrio.tools.dev.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]

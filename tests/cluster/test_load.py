@@ -10,7 +10,7 @@ import pytest
 
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
+from clustrio.tools.dev.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of
 
 from .threads import WorkerThreads

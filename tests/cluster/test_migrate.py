@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.dev.workloads.redis_py import connect, redis_py_workload
-from clustrio.tools.local.bootstrap import (
+from clustrio.tools.dev.bootstrap import (
     meet,
     running_node_processes,
     start_slot_migration,
     wait_for_agreement,
     wait_until_ready,
 )
+from clustrio.tools.dev.workloads.redis_py import connect, redis_py_workload
 from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of
 
 from ..support.redis_cli import redis_cli, reshard

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.local.bootstrap import (
+from clustrio.tools.dev.bootstrap import (
     running_node_processes,
     wait_for_agreement,
     wait_until_ready,

@@ -13,7 +13,7 @@ import pytest
 from clustrio.slots.hashing import key_slot
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.common.wire import CallError, LocalConnection
-from clustrio.tools.local.bootstrap import (
+from clustrio.tools.dev.bootstrap import (
     form_cluster,
     running_node_processes,
     wait_for_agreement,

@@ -12,7 +12,7 @@ from typing import Final
 import pytest
 
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.local.bootstrap import form_cluster, running_node_processes
+from clustrio.tools.dev.bootstrap import form_cluster, running_node_processes
 from clustrio.tools.local.node import Node, reports_ok
 from clustrio.tools.local.views import wait_while_pending
 

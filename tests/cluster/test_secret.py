@@ -13,7 +13,7 @@ from clustrio.node.config import Config
 from clustrio.node.config.syntax import ConfigFileError
 from clustrio.node.runtime.cluster.bus_secret import BusAuthenticator
 from clustrio.node.runtime.system.log import RedisLog
-from clustrio.tools.local.bootstrap import running_node_processes
+from clustrio.tools.dev.bootstrap import running_node_processes
 from clustrio.tools.local.cluster import THREADS_MODE, LocalCluster, without_relay
 from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of, reports_ok
 

@@ -8,12 +8,12 @@ import pytest
 
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import CallError
-from clustrio.tools.dev.workloads.redis_py import redis_py_workload
-from clustrio.tools.local.bootstrap import (
+from clustrio.tools.dev.bootstrap import (
     running_node_processes,
     wait_for_agreement,
     wait_until_ready,
 )
+from clustrio.tools.dev.workloads.redis_py import redis_py_workload
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_while_pending
 

@@ -8,7 +8,7 @@ import pytest
 
 from clustrio.gossip.protocol.messages import MessageType
 from clustrio.slots.hashing import hash_tag_for_slot
-from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
+from clustrio.tools.dev.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_while_pending
 

@@ -11,7 +11,7 @@ import pytest
 from clustrio.gossip.serving.lease import SHORT_LEASE_MS
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
+from clustrio.tools.dev.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node, cluster_nodes_of, myself_of
 from clustrio.tools.local.views import wait_while_pending
 

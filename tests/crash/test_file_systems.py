@@ -16,7 +16,7 @@ from typing import Final
 import pytest
 from attrs import frozen
 
-from clustrio.tools.local.server_process import ServerProcess
+from clustrio.tools.dev.server_process import ServerProcess
 
 from ..support.platforms import IS_LINUX, kill_process, shut_down_file_system
 from ..support.raw import RawClient, bulk, encode_command, simple

@@ -14,7 +14,7 @@ from random import Random
 
 import pytest
 
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.raw import RawClient
 from ..support.servers import ServerProcess, client_of, start_clustrio

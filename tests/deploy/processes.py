@@ -18,9 +18,9 @@ from attrs import evolve
 
 from clustrio.slots.address import Address
 from clustrio.tools.admin.connection import ConnectionOptions
+from clustrio.tools.dev.server_process import RunningProcess
 from clustrio.tools.dev.workloads.rolling_restart import not_ready_reason
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import RunningProcess
 
 from ..support.admin_commands import Result, run_admin
 from ..support.forked import fork_server

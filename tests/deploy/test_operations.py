@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from clustrio.slots.address import Address
-from clustrio.tools.local.server_process import RunningProcess
+from clustrio.tools.dev.server_process import RunningProcess
 
 from ..support.waiting import wait_for
 from .deployment import Setup

@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.engines import REDIS_8_8
 from ..support.raw import RawClient, Reply, encode_command

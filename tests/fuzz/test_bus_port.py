@@ -20,7 +20,7 @@ from clustrio.gossip.model.state import mask_to_bitmap
 from clustrio.gossip.protocol import limits, messages
 from clustrio.gossip.protocol.wire import encode
 from clustrio.node.platforms.children import resident_bytes
-from clustrio.tools.local.bootstrap import running_node_processes, wait_until_ready
+from clustrio.tools.dev.bootstrap import running_node_processes, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import slot_ranges
 from clustrio.tools.local.views import wait_while_pending

@@ -13,7 +13,7 @@ from clustrio.node.config.declarations import AllDirectives
 from clustrio.node.config.directive import AnyDirective
 from clustrio.node.config.kinds import AutoComputedSize, EnumKind, FlagsKind, IntegerKind
 from clustrio.node.dispatch.acl.access import READ_WRITE
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from ..support.engines import NEWEST_ENGINES, Engine
 from ..support.generation.odd_values import EXTREME_NUMBERS, ODD_STRINGS

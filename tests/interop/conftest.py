@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from clustrio.tools.local.bootstrap import running_node_processes
+from clustrio.tools.dev.bootstrap import running_node_processes
 from clustrio.tools.local.node import Node
 
 from ..support.servers import SERVER_COMMAND_VARIABLE, ServerProcess, start_clustrio

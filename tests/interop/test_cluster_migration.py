@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.dev.bootstrap import running_node_processes, wait_for_agreement
 from clustrio.tools.dev.workloads.redis_py import redis_py_workload
-from clustrio.tools.local.bootstrap import running_node_processes, wait_for_agreement
 from clustrio.tools.local.node import Node
 
 from ..support.engines import REDIS_8_8

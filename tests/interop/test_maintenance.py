@@ -9,7 +9,7 @@ from redis.cluster import RedisCluster
 from redis.maint_notifications import MaintNotificationsConfig
 
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.local.bootstrap import finish_slot_migration, start_slot_migration
+from clustrio.tools.dev.bootstrap import finish_slot_migration, start_slot_migration
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_while_pending
 

@@ -10,16 +10,16 @@ import pytest
 from clustrio.node.cluster_client.nodes import FAIL, fields_nodes_must_agree_on
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.bootstrap import (
+from clustrio.tools.dev.bootstrap import (
     form_cluster,
     meet,
     running_node_processes,
     wait_for_agreement,
     wait_until_ready,
 )
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node, cluster_nodes_of, reports_ok
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.shape import NO_FAST_FAILOVER
 from clustrio.tools.local.views import wait_while_pending
 

@@ -15,10 +15,10 @@ import pytest
 from clustrio.node.config import Config
 from clustrio.node.config.syntax import quote_arg
 from clustrio.slots.hashing import hash_tag_for_slot
+from clustrio.tools.dev.bootstrap import form_cluster, running_node_processes, wait_for_agreement
+from clustrio.tools.dev.server_process import REDIS_SERVER_COMMAND
 from clustrio.tools.dev.workloads.redis_py import redis_py_workload
-from clustrio.tools.local.bootstrap import form_cluster, running_node_processes, wait_for_agreement
 from clustrio.tools.local.node import Node, myself_of, reports_ok
-from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND
 from clustrio.tools.local.views import DEFAULT_WAIT_TIMEOUT_S, wait_while_pending
 
 from ..support import slot_moves

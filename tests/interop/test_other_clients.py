@@ -19,7 +19,7 @@ import pytest
 from clustrio import LocalCluster
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.dev import REPOSITORY_ROOT
-from clustrio.tools.local.bootstrap import finish_slot_migration, start_slot_migration
+from clustrio.tools.dev.bootstrap import finish_slot_migration, start_slot_migration
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_while_pending
 

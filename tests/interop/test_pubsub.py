@@ -17,7 +17,7 @@ import redis
 from redis.cluster import RedisCluster
 
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.local.bootstrap import (
+from clustrio.tools.dev.bootstrap import (
     finish_slot_migration,
     running_node_processes,
     start_slot_migration,

@@ -15,7 +15,7 @@ from redis.exceptions import (
 )
 
 from clustrio.slots.hashing import key_slot
-from clustrio.tools.local.bootstrap import finish_slot_migration, form_cluster, start_slot_migration
+from clustrio.tools.dev.bootstrap import finish_slot_migration, form_cluster, start_slot_migration
 from clustrio.tools.local.node import Node
 
 from .conftest import start_three_nodes

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from ..support.servers import client_of, start_clustrio
 from ..support.waiting import wait_for

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 import trustme
 
+from clustrio.tools.dev.server_process import ServerProcess
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import ServerProcess
 
 from ..support.raw import Reply
 from ..support.servers import client_of, start_clustrio

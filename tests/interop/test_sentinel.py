@@ -13,8 +13,8 @@ from redis.exceptions import TimeoutError as RedisTimeoutError
 from redis.sentinel import MasterNotFoundError
 from redis.sentinel import Sentinel as _Sentinel
 
+from clustrio.tools.dev.server_process import ServerProcess
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import ServerProcess
 from clustrio.tools.local.views import wait_while_pending
 
 from ..support.servers import start_clustrio

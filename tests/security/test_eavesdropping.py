@@ -16,8 +16,8 @@ import trustme
 
 from clustrio.node.platforms import children
 from clustrio.tools.admin import cli
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.ports import BUS_PORT_OFFSET, reserve_port
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.recording import recording_proxy
 from ..support.waiting import GENEROUS_TIMEOUT_S, wait_for

@@ -17,7 +17,7 @@ from clustrio.node.formats.aof_reader import AofFormatError, AofReader
 from clustrio.node.resp.stream import RequestStream
 from clustrio.node.runtime.clients.link import Link
 from clustrio.tools.common.wire import RespConnection
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from ..support.engines import REDIS_8_8
 from ..support.platforms import IS_LINUX

@@ -20,8 +20,8 @@ import trio.testing
 from clustrio.node.cluster_client.nodes import parse_info_fields
 from clustrio.node.memory.pending_logins import PendingLogins
 from clustrio.node.runtime.clients import tls_handshakes
+from clustrio.tools.dev.server_process import ServerProcess
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import ServerProcess
 
 from ..support.cycles import collect_young_cycles, collections_disabled
 from ..support.platforms import is_readable

@@ -11,8 +11,8 @@ import pytest
 from clustrio.node.platforms import USES_LINUX_FEATURES
 from clustrio.node.platforms.children import Process
 from clustrio.node.platforms.launching import ForkServer
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 from clustrio.tools.local.forks import FORK_SERVER_MODULE
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 
 from ..support.forked import fork_server
 from ..support.platforms import IS_LINUX

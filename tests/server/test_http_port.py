@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 from attrs import frozen
 
+from clustrio.tools.dev.server_process import ServerProcess
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import ServerProcess
 
 from ..support.raw import RawClient, simple
 from ..support.servers import client_of, start_clustrio

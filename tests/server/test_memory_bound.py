@@ -6,6 +6,7 @@ from collections.abc import Sequence
 import pytest
 
 from clustrio.node.core import IS_COMPILED
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.dev.workloads.memory import overruns
 from clustrio.tools.dev.workloads.memory.trial import (
     MB,
@@ -14,7 +15,6 @@ from clustrio.tools.dev.workloads.memory.trial import (
     TrialServer,
     peak_memory_bytes,
 )
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ..support.platforms import IS_LINUX
 from ..support.servers import client_of, start_clustrio

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from clustrio.node.platforms import children
-from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND, ServerProcess, StartError
+from clustrio.tools.dev.server_process import REDIS_SERVER_COMMAND, ServerProcess, StartError
 
 from ..support.raw import RawClient, array, bulk, error, integer, simple
 from ..support.servers import client_of, start_clustrio, start_redis
@@ -48,7 +48,7 @@ def test_redis_start_error_includes_log() -> None:
 
 def test_server_process_exits_when_parent_is_killed() -> None:
     text = (
-        "from clustrio.tools.local.server_process import *; import time;"
+        "from clustrio.tools.dev.server_process import *; import time;"
         "server = ServerProcess(REDIS_SERVER_COMMAND);"
         "print(server.pid, server.directory, flush=True); time.sleep(60)"
     )

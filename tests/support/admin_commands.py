@@ -13,7 +13,7 @@ from attrs import frozen
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.bootstrap import running_node_processes
+from clustrio.tools.dev.bootstrap import running_node_processes
 from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import NO_FAST_FAILOVER

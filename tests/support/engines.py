@@ -15,7 +15,7 @@ from typing import Final
 
 from attrs import frozen
 
-from clustrio.tools.local.server_process import ServerProcess
+from clustrio.tools.dev.server_process import ServerProcess
 
 INSTALL_COMMAND: Final = "python -m clustrio.tests.support.engines"
 _INSTALLER: Final = "micromamba"

@@ -12,8 +12,8 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO
 
+from clustrio.tools.dev.server_process import RunningProcess
 from clustrio.tools.local.forks import shared_fork_server
-from clustrio.tools.local.server_process import RunningProcess
 
 from .platforms import IS_LINUX
 

@@ -1,6 +1,6 @@
 """Real servers for tests: Clustrio and the redis-server it must agree with.
 
-`clustrio.tools.local.server_process` starts the processes; this module adds what tests need. The
+`clustrio.tools.dev.server_process` starts the processes; this module adds what tests need. The
 machinery is tested in `tests/server/test_servers.py`."""
 
 import os
@@ -11,13 +11,13 @@ from typing import Final
 
 from attrs import frozen
 
-from clustrio.tools.local.node import Node
-from clustrio.tools.local.server_process import (
+from clustrio.tools.dev.server_process import (
     CLUSTRIO_SERVER_COMMAND,
     REDIS_SERVER_COMMAND,
     ServerProcess,
     StartError,
 )
+from clustrio.tools.local.node import Node
 
 from .raw import RawClient
 

@@ -17,7 +17,7 @@ import attrs
 
 from clustrio import __version__
 from clustrio.tools.capacity.model import Costs
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from . import REPOSITORY_ROOT
 from .bench.measure import reserve_server_cpu

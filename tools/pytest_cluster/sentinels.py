@@ -35,8 +35,8 @@ def redis_sentinel_proc(
     @pytest.fixture(scope="session")
     def servers_fixture(request: pytest.FixtureRequest) -> Iterator[LocalSentinel]:
         """A running clustrio.LocalSentinel, shared by the whole test session. (Beta.)"""
+        from ..local.engine import CLUSTRIO_SERVER_COMMAND
         from ..local.sentinel import LocalSentinel
-        from ..local.server_process import CLUSTRIO_SERVER_COMMAND
 
         servers = LocalSentinel(
             replicas,

@@ -15,8 +15,8 @@ import pytest
 from attrs import frozen
 
 from clustrio.gossip.protocol.limits import BUS_PORT_OFFSET
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from ...support.platforms import IS_LINUX, limit_open_descriptors, limit_resource
 from ...support.raw import RawClient, bulk, simple

@@ -11,9 +11,9 @@ import psutil
 import pytest
 
 from clustrio.node.core import IS_COMPILED
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.dev.workloads.memory import loads
 from clustrio.tools.dev.workloads.memory.trial import MB, BenchmarkScale, TrialServer
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ...support.platforms import IS_LINUX
 from ...support.servers import client_of, start_clustrio

@@ -4,7 +4,7 @@ resuming.
 
 import pytest
 
-from clustrio.tools.local.bootstrap import wait_until_ready
+from clustrio.tools.dev.bootstrap import wait_until_ready
 from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node, reports_ok
 

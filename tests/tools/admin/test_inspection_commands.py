@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 import trustme
 
+from clustrio.tools.dev.server_process import REDIS_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND, ServerProcess
 
 from ...support.admin_commands import CLUSTER_KINDS, call_once, new_cluster, run_admin, write_keys
 from ...support.waiting import LONG_NODE_TIMEOUT_MS

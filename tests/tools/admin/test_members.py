@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from clustrio.tools.dev.server_process import REDIS_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node, cluster_nodes_of
-from clustrio.tools.local.server_process import REDIS_SERVER_COMMAND, ServerProcess
 
 from ...support.admin_commands import (
     CLUSTER_KINDS,

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from clustrio import Cache
+from clustrio.tools.dev.server_process import ServerProcess
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.server_process import ServerProcess
 
 from ...support.servers import start_clustrio, start_redis
 from ...support.waiting import LONG_NODE_TIMEOUT_MS

@@ -17,7 +17,7 @@ from clustrio.tools.cache.storage import leases
 from clustrio.tools.cache.storage.entries import Entry
 from clustrio.tools.cache.storage.leases import Lease, ScriptLeaseCommands
 from clustrio.tools.cache.storage.single_flight import try_acquire_lease
-from clustrio.tools.local.server_process import ServerProcess
+from clustrio.tools.dev.server_process import ServerProcess
 
 from ...support.servers import start_clustrio, start_redis
 from .client_processes import ClientProcess, running_client_processes

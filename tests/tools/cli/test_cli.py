@@ -27,9 +27,9 @@ from clustrio.tools.cli import connection
 from clustrio.tools.cli.cli import main
 from clustrio.tools.cli.connection import ClusterConnection
 from clustrio.tools.common import wire
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 from ...support.platforms import is_readable
 from ...support.waiting import LONG_NODE_TIMEOUT_MS

@@ -131,7 +131,7 @@ def cache(url: str) -> Iterator[Check]:
 
 @contextmanager
 def cache_of_server_process() -> Iterator[Check]:
-    from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+    from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
     with (
         ServerProcess(CLUSTRIO_SERVER_COMMAND) as process,

@@ -22,7 +22,7 @@ import json, os, sys, time
 import clustrio
 from clustrio.node.platforms import children
 from clustrio.tools.local.sentinel import LocalSentinel
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 {}
 print(json.dumps([os.getpid(), str(directory), pids]), flush=True)
 time.sleep(600)

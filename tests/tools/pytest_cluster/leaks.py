@@ -17,10 +17,10 @@ import pytest
 from clustrio import LocalCluster, LocalSentinel, Server
 from clustrio.node.dispatch.registry import Flag, declared_commands, walk_specs
 from clustrio.tools.common.wire import CallError, LocalConnection
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local import fault_kinds
 from clustrio.tools.local.cluster import supervisor_of
 from clustrio.tools.local.resetting import is_undone_by_reset
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ...support.generation.extremes import RULES
 from ...support.generation.grammars import GRAMMARS

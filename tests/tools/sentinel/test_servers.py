@@ -12,9 +12,9 @@ import trio
 from clustrio.node.config.syntax import quote_arg
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, REDIS_SERVER_COMMAND
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.sentinel import SENTINEL_COMMAND, LocalSentinel, SentinelNode, process_of
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, REDIS_SERVER_COMMAND
 from clustrio.tools.sentinel.config_file import parse_configuration
 from clustrio.tools.sentinel.core.messages import Input
 from clustrio.tools.sentinel.server import SentinelServer, now_ms

@@ -8,9 +8,9 @@ import pytest
 import trustme
 
 from clustrio.tools.common.wire import CallError, LocalConnection
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.sentinel import SENTINEL_COMMAND, SentinelNode, process_of
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 
 from ...support.waiting import wait_for
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Final
 
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.dev.server_process import StartError
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.server_process import StartError
 
 from .. import REPOSITORY_ROOT
 from .catalog import SECTIONS

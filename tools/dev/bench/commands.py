@@ -7,7 +7,7 @@ from typing import Final
 
 from attrs import evolve
 
-from clustrio.tools.local.server_process import ServerProcess
+from clustrio.tools.dev.server_process import ServerProcess
 
 from .charts import ratio_chart
 from .comparison import chart_bar, comparison_rows, format_cost, ratio_to_best

@@ -14,7 +14,7 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
-from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.dev.server_process import ServerProcess, StartError
 
 from .measure import sample_alternately
 from .results import Sample, SectionResults

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final
 
 from clustrio.tools.common.wire import LocalConnection, encode
-from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.dev.server_process import ServerProcess, StartError
 
 from .measure import BenchmarkStats, create_data, request_count, run_workload_without_setup
 from .workloads import VALUE_BYTES, Workload

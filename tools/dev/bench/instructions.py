@@ -23,7 +23,7 @@ from typing import Final
 
 from clustrio.node.core import IS_COMPILED
 from clustrio.tools.common.wire import encode
-from clustrio.tools.local.server_process import StartError
+from clustrio.tools.dev.server_process import StartError
 from clustrio.tools.local.shape import HOST
 
 from ..workloads.light_load import write_certificates

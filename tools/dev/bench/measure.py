@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from clustrio.node.platforms import children
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.dev.server_process import ServerProcess, StartError
 
 from .results import Sample
 from .workloads import KEY_COUNT, Workload

@@ -11,7 +11,7 @@ from typing import Final
 from attrs import evolve, frozen
 
 from clustrio.tools.common.wire import encode
-from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.dev.server_process import ServerProcess, StartError
 
 from .charts import ChartSection
 from .comparison import chart_bar, comparison_rows

@@ -12,7 +12,7 @@ from typing import Final
 from attrs import evolve, frozen
 
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.dev.server_process import ServerProcess, StartError
 from clustrio.tools.local.shape import HOST
 
 from .measure import CACHE_OPTIONS, BenchmarkStats, pinned_servers, run_workload_without_setup

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from clustrio.node.version import __version__
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, REDIS_SERVER_COMMAND
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, REDIS_SERVER_COMMAND
 
 from .measure import installed_server_commands
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from clustrio.tools.dev.server_process import ServerProcess
 from clustrio.tools.local.cluster import PROCESSES_MODE, THREADS_MODE
-from clustrio.tools.local.server_process import ServerProcess
 
 from .embedded import FAKEREDIS_CASE, publish_test_speed, run_python, sample_test_suites
 from .failover_test_cost import (

@@ -13,8 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
+from clustrio.tools.dev.server_process import RunningProcess
 from clustrio.tools.local.forks import shared_fork_server
-from clustrio.tools.local.server_process import RunningProcess
 
 #: The names of these units start with the name of their runner.
 GROUPS: Final = ("cluster", "sentinel")

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster, without_relay
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 
 PRIMARY_COUNT: Final = 3
 #: A busy machine may take long to answer.

@@ -24,8 +24,8 @@ from attrs import frozen
 from clustrio.node.cluster_client.replies import ReplyReader, TypedReply
 from clustrio.tools.cli.command_syntax import find_command, full_command_name
 from clustrio.tools.cli.replies import format_pretty, format_raw, quote_bytes, reply_text
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.cluster import LocalCluster, without_relay
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.shape import HOST
 
 _EXAMPLES_PATH: Final = Path(__file__).with_name("examples.txt")

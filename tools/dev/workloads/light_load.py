@@ -14,8 +14,8 @@ from attrs import frozen
 
 from clustrio.slots.hashing import SLOT_COUNT, key_slot
 from clustrio.tools.common.wire import LocalConnection, RespConnection, connect
+from clustrio.tools.dev.server_process import ServerProcess, StartError
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import ServerProcess, StartError
 from clustrio.tools.local.shape import HOST
 
 _TIMEOUT_S: Final = 120.0

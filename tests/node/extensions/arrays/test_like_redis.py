@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from clustrio.tools.local.server_process import ServerProcess
+from clustrio.tools.dev.server_process import ServerProcess
 
 from ....support.engines import REDIS_8_8
 from ....support.raw import RawClient, Reply

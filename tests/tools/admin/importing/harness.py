@@ -16,8 +16,8 @@ import hiredis
 
 from clustrio.node.platforms import children
 from clustrio.tools.common.wire import RespConnection, connect
+from clustrio.tools.dev.server_process import ServerProcess
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.server_process import ServerProcess
 
 from ....support.admin_commands import Result, environment, run_admin
 from ....support.forked import start_command

@@ -13,7 +13,7 @@ from clustrio.tools.dev.bench.results import Conditions, Sample, SectionResults
 from clustrio.tools.dev.bench.section import BENCHMARK_PAGE, Table
 from clustrio.tools.dev.bench.workloads import FillCommand, Workload
 from clustrio.tools.dev.gen.benchmarks import updated_pages
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess, StartError
 
 VERSIONS = {
     "system-redis": "Redis 7.0.15",

@@ -20,10 +20,10 @@ from clustrio.slots.slotset import SlotSet
 from clustrio.tools.chaos.allowed_loss import FAST_FAILOVER_LEASE_MS, Failure
 from clustrio.tools.chaos.checkers.loss_windows import isolated_write_limit_ms
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.discovery.directories import LOG_FILE
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.node import Node, internals_of, myself_of
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.views import (
     failover_pending_reason,
     startup_pending_reason,

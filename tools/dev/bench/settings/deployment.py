@@ -13,8 +13,8 @@ from typing import Final
 from clustrio.node.platforms import children
 from clustrio.slots.hashing import SLOT_COUNT
 from clustrio.tools.common.wire import LocalConnection, RespConnection
+from clustrio.tools.dev.server_process import ServerProcess, StartError
 from clustrio.tools.local.ports import reserve_port
-from clustrio.tools.local.server_process import ServerProcess, StartError
 from clustrio.tools.local.shape import HOST
 
 from ..features import expect_reply

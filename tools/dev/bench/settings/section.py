@@ -10,7 +10,7 @@ from typing import Final
 
 from clustrio.node.platforms import children
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.dev.server_process import ServerProcess, StartError
 
 from ...workloads import light_load
 from ...workloads.light_load import LightLoad, write_certificates

@@ -11,7 +11,7 @@ from attrs import frozen
 
 from clustrio.node.cluster_client.nodes import parse_info_fields
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.local.server_process import ServerProcess, StartError
+from clustrio.tools.dev.server_process import ServerProcess, StartError
 from clustrio.tools.local.shape import HOST
 
 from .loads import TIMEOUT_S, LoadWriter, WriteLoad

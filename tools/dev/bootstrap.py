@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from .cluster import PROCESSES_MODE, LocalCluster, without_relay
-from .node import Node
-from .shape import HOST, NO_FAST_FAILOVER, slot_ranges
-from .views import take_snapshot, unhealthy_reason, views_in, wait_while_pending
+from clustrio.tools.local.cluster import PROCESSES_MODE, LocalCluster, without_relay
+from clustrio.tools.local.node import Node
+from clustrio.tools.local.shape import HOST, NO_FAST_FAILOVER, slot_ranges
+from clustrio.tools.local.views import take_snapshot, unhealthy_reason, views_in, wait_while_pending
 
 
 @contextmanager

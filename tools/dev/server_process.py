@@ -8,21 +8,20 @@ import atexit
 import contextlib
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO, Final, Self
 
-from ...node.platforms import children, clocks
-from ..discovery.directories import ClusterDirectory
-from .errors import LocalServerError
-from .ports import ReservedPort, reserve_port
-from .shape import HOST
+from clustrio.node.platforms import children, clocks
+from clustrio.tools.discovery.directories import ClusterDirectory
+from clustrio.tools.local.engine import CLUSTRIO_SERVER_COMMAND as CLUSTRIO_SERVER_COMMAND
+from clustrio.tools.local.errors import LocalServerError
+from clustrio.tools.local.ports import ReservedPort, reserve_port
+from clustrio.tools.local.shape import HOST
 
 PING_REQUEST: Final = b"*1\r\n$4\r\nPING\r\n"
 
-CLUSTRIO_SERVER_COMMAND: Final = (sys.executable, "-m", "clustrio.node")
 REDIS_SERVER_COMMAND: Final = ("redis-server",)
 
 _LOG_FILE_NAME: Final = "log"
