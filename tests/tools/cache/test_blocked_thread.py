@@ -1,5 +1,6 @@
 """Tests for calls that the cache's thread can't serve, because it is blocked or is the caller."""
 
+import gc
 import logging
 import os
 import signal
@@ -12,8 +13,9 @@ from typing import Any
 
 import pytest
 
-from clustrio import ABSENT, Cache, UnavailableError
-from clustrio.tools.cache.functions import watchdog
+from clustrio import ABSENT, Cache, LockTimeoutError, UnavailableError
+from clustrio.tools.cache.functions import background_loop, watchdog
+from clustrio.tools.cache.storage.cache_state import CacheState
 
 from ...support.waiting import GENEROUS_TIMEOUT_S, wait_for
 
@@ -253,6 +255,77 @@ def test_cache_can_be_closed_in_its_own_thread(
     in_cache_thread(cache, cache.close)
     thread.join()
     assert not caplog.records
+
+
+def test_lock_stays_held_if_nothing_refers_to_it(cache: Cache) -> None:
+    cache.blocking.lock("leader").__enter__()
+    gc.collect()
+    with pytest.raises(LockTimeoutError), cache.blocking.lock("leader", wait="50ms"):
+        pytest.fail("the lock has two holders")
+
+
+def test_misused_lock_fails_immediately(cache: Cache) -> None:
+    lock: Any = cache.blocking.lock("job")
+    with pytest.raises(TypeError, match="not callable"):
+        lock(print)
+    with lock:
+        pass
+    with pytest.raises(RuntimeError, match="call `lock\\(\\)` again"), lock:
+        pytest.fail("the lock was granted")
+
+
+def test_close_returns_while_the_thread_is_blocked_and_takes_effect_later(cache: Cache) -> None:
+    with blocked(cache, waits_for_recovery=False):
+        cache.close()
+    wait_for(lambda: not cache._loop.is_running)
+
+
+def test_close_does_not_wait_if_it_interrupts_a_call(
+    cache: Cache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A signal handler can run while this thread holds the lock that trio needs to stop."""
+    wakeup = cache._loop.ensure_running().trio_token._reentry_queue.wakeup
+    wake = type(wakeup).wakeup_thread_and_signal_safe
+    interruptions = [cache.close]
+
+    def wake_and_interrupt(self: Any) -> None:
+        wake(self)
+        if interruptions and threading.current_thread() is threading.main_thread():
+            interruptions.pop()()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(wakeup), "wakeup_thread_and_signal_safe", wake_and_interrupt)
+        patch.setattr(watchdog.Watchdog, "wait", lambda *_: pytest.fail("close() has waited"))
+        in_cache_thread(cache, lambda: None)
+    wait_for(lambda: not cache._loop.is_running)
+
+
+def test_close_stops_a_thread_whose_start_was_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
+    cache = Cache("memory:")
+    is_closing = threading.Event()
+    enter = CacheState.__aenter__
+    join = threading.Thread.join
+
+    async def enter_late(self: CacheState) -> object:
+        is_closing.wait(GENEROUS_TIMEOUT_S)
+        return await enter(self)
+
+    def interrupt(*_: object) -> None:
+        wait_for(lambda: cache._loop._watchdog.thread)
+        raise KeyboardInterrupt
+
+    def announce_and_join(self: threading.Thread, timeout: float | None = None) -> None:
+        is_closing.set()
+        join(self, timeout)
+
+    monkeypatch.setattr(CacheState, "__aenter__", enter_late)
+    monkeypatch.setattr(background_loop, "wait", interrupt)
+    monkeypatch.setattr(threading.Thread, "join", announce_and_join)
+    with pytest.raises(KeyboardInterrupt), cache:
+        cache.blocking.get("key")
+    thread = cache._loop._watchdog.thread
+    assert thread is not None
+    assert not thread.is_alive()
 
 
 def test_log_handler_gets_the_result_of_a_cached_function_during_an_outage() -> None:
