@@ -113,6 +113,11 @@ VIOLATION_CASES = {
         "import threading\nthreading.Thread(target=print).start()\n",
         "Thread: use platforms.threads",
     ),
+    "check_python_starts": (
+        "tools/up/a.py",
+        "import subprocess, sys\nsubprocess.run([sys.executable, '-m', 'clustrio'])\n",
+        "sys.executable: use children.python_command",
+    ),
     "check_built_in_extension_imports": (
         "node/modules/a.py",
         "from .b import c\nfrom ...extension import d\nfrom ...extension.unstable import e\n"

@@ -5,7 +5,7 @@ as a group. The reaper is the command's parent, and Linux makes it the parent of
 that becomes an orphan. It kills them all when the command exits, or when the reaper's own parent
 does. Until then, it forwards signals to the command.
 
-This file is also the reaper's program, so it only imports the standard library.
+This file is also the reaper's program, so only `start` may import from the package.
 """
 
 import contextlib
@@ -34,12 +34,15 @@ def start(
     spared_script: a shell that runs this script isn't killed, because it cleans up after a killed
         process and then exits.
     """
+    from .children import python_command
+
+    program = f"import runpy; runpy.run_path({__file__!r}, run_name='__main__')"
+    python = python_command(program, is_isolated=True)
     reader, writer = os.pipe()
     with open(reader, "rb") as errors:
         with open(writer, "wb"):
             os.set_inheritable(writer, True)
-            program = [sys.executable, "-I", "-S", __file__, str(os.getpid()), str(writer)]
-            command = [*program, spared_script, *args]
+            command = [*python, str(os.getpid()), str(writer), spared_script, *args]
             reaper = subprocess.Popen(command, env=environment, close_fds=False)
         if error_number := int(errors.read() or 0):
             reaper.wait()

@@ -16,6 +16,8 @@ from clustrio.node.platforms import USES_LINUX_FEATURES, users
 from clustrio.tools.common.wire import LocalConnection, RespConnection
 from clustrio.tools.discovery import control_address, state_files
 from clustrio.tools.discovery.directories import MARKER_FILE
+from clustrio.tools.local.sentinel import SENTINEL_COMMAND
+from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.up import cli
 
 _requires_root = pytest.mark.skipif(
@@ -133,6 +135,8 @@ def test_embedded_server_defaults_to_protected_mode_and_local_debug() -> None:
         ("", False),
         ("--bind 0.0.0.0", True),
         ("--set bind=*", True),
+        ("--set BIND=*", True),
+        ("--bind 127.example.com", True),
         ("--bind 0.0.0.0 --set requirepass=secret", False),
         ("--bind 0.0.0.0 --set protected-mode=yes", False),
     ],
@@ -140,7 +144,45 @@ def test_embedded_server_defaults_to_protected_mode_and_local_debug() -> None:
 def test_up_command_warns_when_exposed_to_network_without_password(
     arguments: str, is_open: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    directives = cli._directives_from_options(cli.make_parser().parse_args(arguments.split()))
-    cli._warn_if_exposed(directives)
+    options = cli.make_parser().parse_args(arguments.split())
+    directives = cli._directives_from_options(options)
+    cli._warn_if_exposed(options)
     assert (directives.get("protected-mode") == "no") == is_open
     assert ("without a password" in capsys.readouterr().err) == is_open
+
+
+@pytest.mark.parametrize(
+    ("arguments", "outcome"),
+    [
+        ("--bind 0.0.0.0 --set requirepass=pw", "secret"),
+        ("--set BIND=* --set REQUIREPASS=pw", "secret"),
+        ("--bind 0.0.0.0 --set masterauth=pw", "secret"),
+        ("--bind 0.0.0.0 --set requirepass=pw --server redis-server", "warning"),
+        ("--bind 0.0.0.0 --set requirepass=pw --set cluster-secret=", "warning"),
+        ("--bind 0.0.0.0 --set requirepass=pw --set cluster-secret-file=path", None),
+        ("--bind 0.0.0.0 --set requirepass=pw --single", None),
+        ("--bind 0.0.0.0", None),
+        ("--set requirepass=pw", None),
+    ],
+)
+def test_up_command_closes_exposed_bus_that_would_give_away_password(
+    arguments: str, outcome: str | None, capsys: pytest.CaptureFixture[str]
+) -> None:
+    options = cli.make_parser().parse_args(arguments.split())
+    secret = cli._directives_from_options(options).get("cluster-secret", "")
+    cli._warn_if_exposed(options)
+    assert (len(secret) >= 32) == (outcome == "secret")
+    assert ("obtain the password" in capsys.readouterr().err) == (outcome == "warning")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "command", [CLUSTRIO_SERVER_COMMAND, SENTINEL_COMMAND], ids=["server", "sentinel"]
+)
+def test_python_child_imports_nothing_from_working_directory(
+    command: tuple[str, ...], tmp_path: Path
+) -> None:
+    for name in sys.stdlib_module_names:
+        (tmp_path / f"{name}.py").write_bytes(b"raise SystemExit('imported a planted module')")
+    done = subprocess.run([*command, "--help"], cwd=tmp_path, capture_output=True, check=False)
+    assert b"usage" in (done.stdout + done.stderr).lower(), done

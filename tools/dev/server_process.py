@@ -55,7 +55,7 @@ class ServerProcess:
     ) -> None:
         self.command = tuple(command)
         self.arguments = tuple(arguments)
-        self.name = name or " ".join(Path(part).name for part in command)
+        self.name = name or _display_name(self.command)
         self.start_timeout_s = start_timeout_s
         self.measured_startup_s = 0.0
         self._uses_fast_launchers = uses_fast_launchers
@@ -177,6 +177,12 @@ class ServerProcess:
             connection.sendall(PING_REQUEST)
             return connection.recv(64).startswith((b"+PONG", b"-NOAUTH"))
         return False
+
+
+def _display_name(command: tuple[str, ...]) -> str:
+    if command[: len(CLUSTRIO_SERVER_COMMAND)] == CLUSTRIO_SERVER_COMMAND:
+        return "clustrio-server"
+    return " ".join(Path(part).name for part in command)
 
 
 def _terminate(process: RunningProcess) -> None:

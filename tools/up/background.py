@@ -18,16 +18,15 @@ from contextlib import suppress
 from importlib import import_module
 from typing import IO, Any, Final
 
-from ...node.platforms import detaching, terminal
+from ...node.platforms import children, detaching, terminal
 
 #: Receives the options, and a callback to call once startup has succeeded. Returns the exit code.
 ServeFunction = Callable[[argparse.Namespace, Callable[[], None]], int]
 
 _OUTPUT_STREAM_NAMES: Final = ("stdout", "stderr")
-#: The background process imports from the same directories as the original one.
 _BOOTSTRAP_CODE: Final = (
-    "import json, sys; spec = json.loads(input()); sys.path[:] = spec['path']; "
-    f"import {__name__} as background; sys.exit(background.run_launch_spec(spec))"
+    f"import json, sys, {__name__} as background; "
+    "sys.exit(background.run_launch_spec(json.loads(input())))"
 )
 
 
@@ -38,13 +37,12 @@ def run_in_background(serve: ServeFunction, options: argparse.Namespace) -> int:
     that, return its exit code.
     """
     launch_spec = {
-        "path": [str(entry) for entry in sys.path],
         "argv": sys.argv,
         "serve": [serve.__module__, serve.__name__],
         "options": vars(options),
         "terminals": [name for name in _OUTPUT_STREAM_NAMES if getattr(sys, name).isatty()],
     }
-    process = detaching.start_detached([sys.executable, "-P", "-c", _BOOTSTRAP_CODE])
+    process = detaching.start_detached(children.python_command(_BOOTSTRAP_CODE))
     # Nobody will wait for the process. Without a return code, Popen would warn about that.
     process.returncode = 0
     assert process.stdin is not None

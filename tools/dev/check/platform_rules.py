@@ -50,6 +50,10 @@ _EMBEDDED_PATHS: Final = (
     "node/", "tools/cache/", "tools/chaos/", "tools/discovery/", "tools/local/", "tools/observe/",
     "tools/pytest_cluster/",
 )  # fmt: skip
+#: Where the path of the interpreter may be used. `process_info.py` only reports it.
+_INTERPRETER_PATH_USERS: Final = (
+    "node/platforms/children.py", "node/runtime/system/process_info.py", "tests/", "tools/dev/",
+)  # fmt: skip
 _THREAD_STARTERS: Final = ("Thread", "ThreadPoolExecutor", "start_new_thread", "start_thread_soon")
 
 
@@ -132,6 +136,15 @@ def check_thread_starts(source: SourceFile) -> Iterator[Violation]:
             name = ast.unparse(node.func).rpartition(".")[2]
             if name in _THREAD_STARTERS:
                 yield Violation(source.path, node.lineno, f"{name}: use platforms.threads instead")
+
+
+def check_python_starts(source: SourceFile) -> Iterator[Violation]:
+    """Report Python processes that could import modules from their working directory."""
+    if source.path.startswith(_INTERPRETER_PATH_USERS) or "executable" not in source.text:
+        return
+    for line, name in _import_uses(source.tree, _imported_names(source)):
+        if name == "sys.executable":
+            yield Violation(source.path, line, f"{name}: use children.python_command instead")
 
 
 def check_system_calls(source: SourceFile) -> Iterator[Violation]:

@@ -23,7 +23,12 @@ from .imports import (
     check_relative_imports,
     check_root_modules,
 )
-from .platform_rules import check_platform_dependencies, check_system_calls, check_thread_starts
+from .platform_rules import (
+    check_platform_dependencies,
+    check_python_starts,
+    check_system_calls,
+    check_thread_starts,
+)
 from .sources import SourceFile, Violation, read_sources, walk
 
 _UNSHIPPED_DIRECTORIES: Final = ("docs/", "tests/", "tools/dev/")
@@ -73,6 +78,7 @@ LINT_RULES: Final[Sequence[LintRule]] = (
     check_platform_dependencies,
     check_system_calls,
     check_thread_starts,
+    check_python_starts,
     check_built_in_extension_imports,
     check_imports_between_tests,
     check_relative_imports,
