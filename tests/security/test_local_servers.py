@@ -16,8 +16,8 @@ from clustrio.node.platforms import USES_LINUX_FEATURES, users
 from clustrio.tools.common.wire import LocalConnection, RespConnection
 from clustrio.tools.discovery import control_address, state_files
 from clustrio.tools.discovery.directories import MARKER_FILE
+from clustrio.tools.local.engine import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.local.sentinel import SENTINEL_COMMAND
-from clustrio.tools.local.server_process import CLUSTRIO_SERVER_COMMAND
 from clustrio.tools.up import cli
 
 _requires_root = pytest.mark.skipif(
