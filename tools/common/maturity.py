@@ -146,7 +146,7 @@ FEATURES: Final[Mapping[Maturity, tuple[Feature, ...]]] = {
         ),
         Feature(
             "`cluster-set-aside`",
-            "operate/self-managing.md#keys-that-were-set-aside",
+            "operate/set-aside.md#discarding-the-keys-instead",
             ("directive cluster-set-aside",),
         ),
         Feature(

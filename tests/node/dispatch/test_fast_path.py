@@ -29,8 +29,9 @@ from ...support.migration_pair import MigrationPair
 
 pytestmark = pytest.mark.skipif(not IS_COMPILED, reason="there is no compiled core")
 
-_PAGES = REPOSITORY_ROOT / "docs" / "pages" / "operate"
-_EXCEPTIONS = {*re.findall(r"^\| `(.+?)`", (_PAGES / "fast-path.md").read_text("utf-8"), re.M)}
+_PAGES = REPOSITORY_ROOT / "docs" / "pages"
+_REFERENCE = (_PAGES / "reference/fast-path.md").read_text("utf-8")
+_EXCEPTIONS = {*re.findall(r"^\| `(.+?)`", _REFERENCE, re.M)}
 #: Values for directives whose type doesn't suggest any, or with which SET would rightly fail.
 _VALUES = {
     "notify-keyspace-events": ["Ex", "KEA", "Em"],
@@ -141,7 +142,8 @@ def test_only_documented_settings_pass_get_and_set_to_the_gate() -> None:
 
 def test_checklist_and_helm_chart_use_no_setting_that_needs_the_gate() -> None:
     chart = REPOSITORY_ROOT / "tools" / "deploy" / "chart"
-    for path in (_PAGES / "production.md", chart / "values.yaml", *chart.glob("templates/*")):
+    checklist = _PAGES / "operate/production.md"
+    for path in (checklist, chart / "values.yaml", *chart.glob("templates/*")):
         assert not [name for name in _EXCEPTIONS if name in path.read_text("utf-8")], path
 
 
