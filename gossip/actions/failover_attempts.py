@@ -15,6 +15,10 @@ def end_election(turn: GossipTurn, reason: reasons.ElectionEndReason) -> None:
         turn.emit(events.ElectionEnded(reason))
     if reason is not reasons.ElectionEndReason.NO_VOTES:
         state.elections.retry_at = None
+    # A sibling keeps its votes while a fast failure turns into PFAIL, and then into FAIL.
+    primary = state.primary_of(state.myself)
+    if reason is reasons.ElectionEndReason.ROLE_CHANGED or not (primary and primary.is_failing):
+        state.elections.sibling_votes_due_at = None
     state.elections.candidacy = None
 
 
