@@ -10,7 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.dev.sim.cluster.cli import has_too_many_limits, run_job, uncovered_event_kinds
+from clustrio.tools.dev.sim.cluster.cli import (
+    format_outages,
+    has_too_many_limits,
+    run_job,
+    uncovered_event_kinds,
+)
 from clustrio.tools.dev.sim.cluster.run import Run, RunOutcome
 from clustrio.tools.dev.sim.cluster.swarm import ClusterKind, settings_from_seed
 from clustrio.tools.dev.sim.cluster.triggers import COVERAGE_REQUIRED_EVENT_NAMES
@@ -40,6 +45,7 @@ def test_sim_cluster_passes_for_sample_of_seeds(first: int, seed: int) -> None:
     assert run.returncode == 0, run.stdout + run.stderr
     assert re.search(r"^Of [1-9][\d,]* acknowledged writes", run.stdout, re.MULTILINE)
     assert re.search(r"^ +[1-9][\d,]*  replication link up$", run.stdout, re.MULTILINE)
+    assert "Split votes between replicas" in run.stdout
 
 
 def test_test_cluster_neither_crashes_nor_stays_down(seed: int) -> None:
@@ -123,8 +129,28 @@ def test_a_quarter_of_the_seeds_run_the_standard_cluster(kind: ClusterKind | Non
     settings = [settings_from_seed(seed, (), (), kind) for seed in range(100)]
     for each in settings[3::4]:
         assert each.uses_defaults
-        assert (each.layout.node_count, each.layout.alternating_shapes) == (6, [(3, 1)])
+        layout = each.layout.node_count, each.layout.alternating_shapes
+        assert layout in [(6, [(3, 1)]), (9, [(3, 2)])]
     assert {each.has_fast_failover for each in settings} == {True, False}
+
+
+def test_a_third_of_the_runs_with_elections_have_two_replicas_in_several_shards() -> None:
+    layouts = [settings_from_seed(seed, (), ()).layout for seed in range(1000)]
+    replica_counts = []
+    for layout in layouts:
+        shards, replicas = layout.alternating_shapes[0]
+        if layout.kind is not ClusterKind.DURABLE and shards >= 3 and replicas:
+            replica_counts.append(list(layout.replica_counts or [replicas] * shards))
+    assert 3 * sum(counts.count(2) > 1 for counts in replica_counts) >= len(replica_counts)
+
+
+def test_summary_has_the_median_and_longest_outage_and_the_split_votes() -> None:
+    outcomes = [RunOutcome(1, outages_s=[0.5, 9], split_vote_count=2), RunOutcome(2, outages_s=[1])]
+    assert format_outages(outcomes).splitlines()[2:] == [
+        "   1.00 s  median",
+        "   9.00 s  longest, in seed 1",
+        "Split votes between replicas, after any faults: 2",
+    ]
 
 
 def test_most_managed_clusters_start_with_enough_shards_for_an_election() -> None:

@@ -12,6 +12,7 @@ from argparse import ArgumentParser, Namespace
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from statistics import median
 from typing import Any, Final
 
 from attrs import evolve
@@ -100,6 +101,7 @@ def run(options: Namespace) -> int:
         outcomes: list[RunOutcome] = []
         code = run_jobs(run_job, jobs, max(1, options.jobs), outcomes.append)
         print(_format_event_and_loss_counts(outcomes))
+        print(format_outages(outcomes))
         is_complete = len(jobs) >= _RUNS_TO_COVER_ALL_EVENT_KINDS and not any(overrides.values())
         if is_complete and (missing := uncovered_event_kinds(outcomes)):
             print(f"These events never happened, so nothing tested them: {', '.join(missing)}")
@@ -165,6 +167,21 @@ def _format_event_and_loss_counts(outcomes: Sequence[RunOutcome]) -> str:
     writes = sum(each.write_count for each in outcomes)
     lines += ["", f"Of {writes:,} acknowledged writes, {losses.total():,} were lost with a cause:"]
     lines += [f"{count:9,}  {cause}" for cause, count in losses.most_common()]
+    return "\n".join(lines)
+
+
+def format_outages(outcomes: Sequence[RunOutcome]) -> str:
+    """Return the median and the longest outage, and the number of split votes."""
+    lines = [""]
+    if outages := [(seconds, each.seed) for each in outcomes for seconds in each.outages_s]:
+        longest_s, seed = max(outages)
+        lines += [
+            f"Of {len(outages):,} outages after one lasting fault in a healthy cluster:",
+            f"{median(seconds for seconds, _ in outages):7.2f} s  median",
+            f"{longest_s:7.2f} s  longest, in seed {seed}",
+        ]
+    split_vote_count = sum(each.split_vote_count for each in outcomes)
+    lines.append(f"Split votes between replicas, after any faults: {split_vote_count}")
     return "\n".join(lines)
 
 

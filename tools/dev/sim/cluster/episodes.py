@@ -76,7 +76,7 @@ class FaultEpisodeRunner:
         self._rng = Random(f"episodes {cluster.seed}")
         self.faults = FaultInjector(cluster, settings, checks)
         self._election_episodes = ElectionEpisodes(cluster, settings, load, self.faults)
-        self._lasting_faults = LastingFaults(cluster, settings, checks, load, self.faults)
+        self.lasting_faults = LastingFaults(cluster, settings, checks, load, self.faults)
         self._unhealthy_returns = UnhealthyReturns(cluster, settings, checks.ledger, self.faults)
         self.triggers = FaultTriggers(cluster, self.faults, load)
         self.migration_operator = SlotMigrationOperator(
@@ -139,7 +139,7 @@ class FaultEpisodeRunner:
         if not self.faults.have_all_ended:
             self.migration_operator.is_paused = True
             self.triggers.arm(0)
-            self._lasting_faults.require_service()
+            self.lasting_faults.require_service()
 
     def _wait_for_recovery(self, seconds: float = 0) -> bool:
         """Wait for all faults to end, and for the cluster to recover. Give up after a while."""
@@ -461,7 +461,7 @@ class FaultEpisodeRunner:
     @_register_episode(4, needs_healthy_cluster=True)
     def unhealed_faults(self, tag: str, primary: Node) -> None:
         """the nodes of a shard fail in turn, and it must serve with those that return"""
-        self._lasting_faults.hit_shard(primary)
+        self.lasting_faults.hit_shard(primary)
 
     @_register_episode(0.7, needs_healthy_cluster=True)
     def endless_sync(self, tag: str, primary: Node) -> None:
@@ -469,7 +469,7 @@ class FaultEpisodeRunner:
         # Without an AOF, the snapshot would be the newest copy, and worth waiting for.
         is_ordinary = self._settings.kind is not ClusterKind.DURABLE
         if primary.replicas and is_ordinary and self._settings.has_aof:
-            self._lasting_faults.restart_during_full_sync(primary)
+            self.lasting_faults.restart_during_full_sync(primary)
 
     # --- calm episodes ----------------------------------------------------------------------------
 
@@ -503,48 +503,35 @@ class FaultEpisodeRunner:
 
     def play_elections(self) -> None:
         """Play up to four election episodes, each on the shard with the most replicas."""
-        cluster = self._cluster
         ends_s = self._cluster.now + 10
         for _ in range(4):
-            if cluster.now > ends_s or not self._wait_for_recovery():
+            if self._cluster.now > ends_s or not (shard := self._wait_for_shard_with_election()):
                 return
-            owners = [(t, n) for t in TRACKED_TAGS for n in cluster.nodes if n.owns_key(t)]
-            owners = [each for each in owners if self._can_elect_successor(each[1])]
-            if not owners:
-                return
-            tag, primary = max(owners, key=lambda each: len(each[1].replicas))
-            self._election_episodes.play_next(tag, primary)
+            self._election_episodes.play_next(*shard)
+
+    def play_last_fault(self) -> bool:
+        """Play a lasting fault on the shard with the most replicas. Return whether there is one."""
+        if not (shard := self._wait_for_shard_with_election()):
+            return False
+        self._cluster.log_line("app", f"== last episode: lasting-fault in {shard[0]}")
+        self._client_load.is_paused = False
+        self.lasting_fault(*shard)
+        return True
+
+    def _wait_for_shard_with_election(self) -> tuple[str, Node] | None:
+        """Once the cluster is healthy, return the tag and the primary with the most successors."""
+        if not self._wait_for_recovery():
+            return None
+        owners = [(t, n) for t in TRACKED_TAGS for n in self._cluster.nodes if n.owns_key(t)]
+        owners = [each for each in owners if self._can_elect_successor(each[1])]
+        return max(owners, key=lambda each: len(each[1].replicas), default=None)
 
     @_register_episode(2, needs_healthy_cluster=True)
     def lasting_fault(self, tag: str, primary: Node) -> None:
-        """one node is unreachable or dead until writes have resumed, which they must"""
-        cluster = self._cluster
-        rng = self._rng
-        if not self._can_elect_successor(primary):
-            return
-        victim = rng.choice([primary, primary, primary, rng.choice(primary.replicas)])
-        method = rng.choice(["isolated", "deaf", "killed"])
-        started_s = cluster.now
-        if method == "killed":
-            self.faults.nodes_awaiting_restart.append(victim)
-            victim.kill()
-        else:
-            cluster.cut(self.faults.other_nodes(victim), [victim])
-            cluster.cut([victim] if method == "isolated" else [], self.faults.other_nodes(victim))
-        if victim is primary:
-            limit_s = 5 * self._node_timeout_s + 3
-            if not cluster.run_until(lambda: self._new_slot_owner(tag, primary), limit_s):
-                raise NotConverged("progress", f"{victim} is {method}, but wasn't replaced")
-        self._require_writes_resume(
-            tag, max(cluster.now, started_s + self._node_timeout_s), f"{victim} was {method}"
-        )
-        if victim is primary and method == "isolated":
-            cluster.run(max(0, started_s + 1.5 * self._node_timeout_s + 0.5 - cluster.now))
-            if not isinstance(primary.call("GET", tag), Exception):
-                raise Violation("split brain", f"{primary} still serves reads in a minority")
-        cluster.heal()
-        if method == "killed":
-            self.faults.nodes_awaiting_restart.remove(victim)
+        """one node fails until writes have resumed, which may take no longer than in Redis"""
+        if self._can_elect_successor(primary):
+            self.lasting_faults.fail_one_node(tag, primary)
+            self._require_writes_resume(tag, self._cluster.now, "a lasting fault")
 
     @_register_episode(1.5, needs_healthy_cluster=True)
     def migrate(self, tag: str, primary: Node) -> None:

@@ -67,6 +67,9 @@ class RunOutcome(SimulationOutcome):
     #: The number of acknowledged writes that were lost for each permitted cause.
     loss_counts: Counter[str] = Factory(Counter)
     fault_counts: Counter[str] = Factory(Counter)
+    #: How long a shard was down after each lasting fault of its primary in a calm cluster.
+    outages_s: list[float] = Factory(list)
+    split_vote_count: int = 0
     #: The outcome of each fork, by name.
     forks: dict[str, RunOutcome] = Factory(dict)
 
@@ -156,6 +159,7 @@ class Run(Cluster):
         outcome.simulated_ms = int(self.now * 1000)
         outcome.fingerprint = self.fingerprint
         outcome.write_count = len(ledger.writes)
+        outcome.split_vote_count = self._checks.outages.split_vote_count
         outcome.loss_counts.update({cause.value: n for cause, n in ledger.loss_counts.items()})
         if self._keeps_log:
             outcome.details = "\n".join([*self.log, outcome.details]).rstrip()
@@ -179,6 +183,7 @@ class Run(Cluster):
         self._episodes = episodes
         self.outcome.event_counts = episodes.triggers.event_counts
         self.outcome.fault_counts = episodes.faults.counts
+        self.outcome.outages_s = episodes.lasting_faults.outages_s
         if not settings.uses_defaults:
             self._forks = Forks(self, episodes, self._fork_options, self._run_fork)
         episodes.move_slots_beforehand()
@@ -196,6 +201,9 @@ class Run(Cluster):
             self.run(0.01)
         episodes.require_service_despite_faults()
         self._recover_and_check()
+        # Few runs are calm for long enough to play this episode earlier.
+        if is_ordinary and "lasting-fault" in settings.faults and episodes.play_last_fault():
+            self._recover_and_check()
         if settings.has_aof:
             _require_no_violations("complete AOF", self._differences_after_restart())
         if self._fork_options.only is not None:

@@ -16,6 +16,7 @@ from .elections import ElectionChecks
 from .failure_detection import FailureDetectionChecks
 from .known_limits import KnownLimit
 from .ledger import LossCause, WriteLedger
+from .outages import OutageChecks
 from .owners import SlotOwnerChecks
 from .replication import ReplicationChecks
 from .report import ViolationReporter
@@ -38,6 +39,7 @@ class InvariantChecks:
         self._failure_detection = FailureDetectionChecks(cluster, settings, report)
         self._replication = ReplicationChecks(report)
         self.availability = AvailabilityChecks(cluster, settings)
+        self.outages = OutageChecks(cluster, settings)
         #: None in a durable cluster, which may lose nothing, and until the cluster has formed.
         self.slot_owner_checks: SlotOwnerChecks | None = None
         cluster.event_observers.append(self._on_event)
@@ -61,6 +63,7 @@ class InvariantChecks:
             self._consensus.on_event(node, event)
         elif self.slot_owner_checks is not None:
             self._elections.on_event(node, event)
+            self.outages.on_event(node, event)
             self._failure_detection.on_event(node, event)
             self.slot_owner_checks.on_event(node, event)
 

@@ -26,3 +26,5 @@ class KnownLimit(Enum):
     REPLACED_VOTER = "replaced voter (shared with Redis)"
     #: The same after an election before the node timeout, which Redis wouldn't have held.
     REPLACED_VOTER_AFTER_FAST_FAILOVER = "replaced voter after a fast failover (Clustrio's own)"
+    #: A voter misses or refuses the first replica's request, and then votes for its sibling.
+    SPLIT_VOTE = "split vote (shared with Redis)"
