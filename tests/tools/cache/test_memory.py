@@ -1,7 +1,7 @@
 """Tests for the in-memory cache (`memory:`), which needs no server."""
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, cast
+from typing import Any
 
 import anyio
 import anyio.lowlevel
@@ -202,22 +202,6 @@ async def test_cache_compresses_values_above_compress_min_bytes(cache: Cache) ->
         assert isinstance(size, int)
         assert size < bytes_max
     assert (small.stats.loads, plain.stats.loads) == (2, 0)
-
-
-async def test_loader_returning_wrong_type_is_logged_once(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    async with Cache("memory:") as cache:
-
-        @cache.of("number:{id}", ttl="1h")
-        async def number(id: int) -> int:
-            return cast("int", "text")
-
-        for id in (1, 1, 2):
-            assert str(await number(id)) == "text"
-        assert number.stats.loads == 3
-    (record,) = caplog.records
-    assert "number returns a value that is not a valid int" in record.getMessage()
 
 
 async def test_failed_write_behind_is_logged_with_its_id(

@@ -10,10 +10,11 @@ from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypedDict, cast
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+import anyio
 import pytest
 from django.template import Context, Engine
 from django.utils.safestring import SafeString
@@ -29,6 +30,10 @@ from pydantic import (
 )
 
 from clustrio import ABSENT, Absent, Cache
+from clustrio.tools.cache.storage.entries import FAILED_LOADS_MAX
+
+from ...support.waiting import GENEROUS_TIMEOUT_S
+from .polling import wait_until
 
 #: `make test` doesn't install all the packages that this module imports.
 pytestmark = pytest.mark.slow
@@ -92,6 +97,23 @@ class Login(BaseModel):
     password: SecretStr | None
 
 
+class Row(TypedDict):
+    id: int
+    price: Decimal
+
+
+class Dollars(BaseModel):
+    cents: Annotated[int, AfterValidator(lambda dollars: dollars * 100)]
+
+
+class Account(BaseModel):
+    token: str = Field(default="", exclude=True)
+
+
+class Discounted(Product):
+    pass
+
+
 @pytest.fixture
 async def cache() -> AsyncIterator[Cache]:
     async with Cache("memory:") as cache:
@@ -125,6 +147,9 @@ HARD_TO_SERIALIZE_VALUE = HardToSerializeModel.model_validate(
         (Any, {"at": NOON.astimezone(UTC)}),
         (tuple[dict[datetime, int], Any], ({NOON: 1}, NOON.astimezone(UTC))),
         (HTTPStatus, HTTPStatus.OK),
+        (list[Row], [{"price": Decimal("30.00"), "id": 1}]),
+        (list[dict], [{"id": 1, "tags": ["a"], "weight": 0.5, "sold_at": None}]),
+        (list[int | float], [1, 1.0]),
         (tuple[Decimal, UUID, float], (Decimal("1.10"), UUID(int=7), math.nan)),
     ],
     ids=lambda each: type(each).__name__,
@@ -139,31 +164,113 @@ async def test_cache_miss_and_hit_return_same_value_for_declared_type(
     assert (function.stats.loads, caplog.records) == (1, [])
 
 
-async def test_untyped_cached_function_returns_decoded_value_on_miss_and_hit(
-    cache: Cache, caplog: pytest.LogCaptureFixture
-) -> None:
-    function = cache.of("value", ttl="1h")(make_loader(Any, {"price": Decimal(1), "pair": (1, 2)}))
-    assert await function() == await function() == {"price": "1", "pair": [1, 2]}
-    (record,) = caplog.records
-    assert "declare its exact type" in record.getMessage()
-
-
 @pytest.mark.parametrize(
-    ("declared", "value"),
+    ("declared", "value", "advice"),
     [
-        (Any, [{"at": NOON}]),
-        (Event, Event(NOON.astimezone(ZoneInfo("Europe/Berlin")))),
-        (Any, HTTPStatus.OK),
-        (dict[str, int], defaultdict(int)),
-        (str, SafeString("<b>")),
+        (
+            list[dict],
+            [{"id": 1, "price": Decimal("30.00")}],
+            "(result[0]['price'] would change from Decimal to str): declare it as Decimal",
+        ),
+        (Any, {"pair": (1, 2)}, "declare it as tuple"),
+        (Any, {Decimal(1): 1}, "declare the types of all keys"),
+        (Any, [{"at": NOON}], "declare it as datetime"),
+        (Event, Event(NOON.astimezone(ZoneInfo("Europe/Berlin"))), "result.at would lose its time"),
+        (Any, HTTPStatus.OK, "declare it as HTTPStatus"),
+        (dict[str, int], defaultdict(int), "from defaultdict to dict"),
+        (str, SafeString("<b>"), "declare it as SafeString"),
+        (list[float], [0.5, 1], "result[1] would change from int to float"),
+        (set[float], {1}, "key 1 would change from int to float"),
+        (frozenset[int], {1}, "declare it as set"),
+        (Product, Discounted(id=1), "declare it as Discounted"),
+        (Dollars, Dollars(cents=1), "make validators return valid values unchanged"),
+        (Account, Account(token="secret"), "store all fields"),
+        (int, "text", "not a valid int"),
+        (int, 2**70, "encode="),
+        (str, "\udc80", "encode="),
+        (Any, Opaque(), "encode="),
+        (Any, Product(id=1), "type Product): declare its exact return type"),
     ],
-    ids=["offset", "daylight saving time", "enum", "defaultdict", "SafeString"],
+    ids=lambda each: type(each).__name__,
 )
-async def test_value_that_comes_back_equal_but_changed_causes_a_warning(
-    cache: Cache, caplog: pytest.LogCaptureFixture, declared: object, value: object
+async def test_value_that_would_change_is_returned_as_it_is_and_not_cached(
+    cache: Cache, caplog: pytest.LogCaptureFixture, declared: object, value: object, advice: str
 ) -> None:
-    assert await cache.of("value")(make_loader(declared, value))() == value
-    assert "changes when serialized" in caplog.text
+    function = cache.of("value")(make_loader(declared, value))
+    for _ in range(4):
+        assert await function() is value
+    assert (function.stats.loads, function.stats.uncacheable_values) == (4, 4)
+    assert 'uncacheable_values_total{key="value"} 4' in cache.metrics()
+    (record,) = caplog.records
+    assert advice in record.getMessage()
+
+
+async def test_each_value_is_checked_after_the_warning(cache: Cache) -> None:
+    values: list[object] = [Decimal(1), "plain", Decimal(2)]
+
+    @cache.of("value:{index}")
+    async def value(index: int) -> Any:
+        return values[index]
+
+    for _ in range(2):
+        assert [await value(index) for index in range(3)] == values
+    assert (value.stats.hits, value.stats.uncacheable_values) == (1, 4)
+
+
+@pytest.mark.parametrize("server", ["memory:", "redis://127.0.0.1:1"], ids=["available", "outage"])
+async def test_callers_neither_share_nor_queue_for_an_uncacheable_value(server: str) -> None:
+    count = 10
+    everyone_else_is_loading = anyio.Event()
+    async with Cache(server, timeout="1m" if server == "memory:" else "10ms") as cache:
+
+        @cache.of("products")
+        async def products() -> list[Product]:
+            if products.stats.loads == 1:
+                await wait_until(lambda: products.stats.waits == count - 1)
+            if products.stats.loads == count:
+                everyone_else_is_loading.set()
+            if products.stats.loads > FAILED_LOADS_MAX:
+                await everyone_else_is_loading.wait()
+            return cast("list[Product]", (Product(id=id) for id in (1, 2)))
+
+        async def read() -> None:
+            assert [product.id for product in await products()] == [1, 2]
+
+        with anyio.fail_after(GENEROUS_TIMEOUT_S):
+            async with anyio.create_task_group() as tasks:
+                for _ in range(count):
+                    tasks.start_soon(read)
+
+
+async def test_uncacheable_value_replaces_the_cached_one(cache: Cache) -> None:
+    current: object = "old"
+
+    @cache.of(
+        "value:{id}", ttl=lambda value: 0 if value == "old" else 3600, stale="1h", soft_timeout="1m"
+    )
+    async def value(id: int) -> Any:
+        return current
+
+    await value(1)
+    await value.set(2, "set")
+    current = Decimal(1)
+    await value.set(2, current)
+    assert [await value(id) for id in (1, 1, 2)] == [current] * 3
+
+
+async def test_write_behind_rejects_a_value_that_would_reach_the_database_changed(
+    cache: Cache,
+) -> None:
+    @cache.of("price:{id}")
+    async def price(id: int) -> Any:
+        return None
+
+    @price.writer(behind="1h")
+    async def save(changes: Mapping[int, Any]) -> None:
+        pytest.fail(f"{changes} was saved")
+
+    with pytest.raises(TypeError, match="declare it as Decimal"):
+        await price.set(1, Decimal(1))
 
 
 async def test_rendered_django_template_can_be_cached(
@@ -196,11 +303,6 @@ def test_unserializable_return_type_is_rejected_at_decoration_time(
         TypeError, match=rf"(?s)cannot store the result of .*{why}.*encode=\.\.\., decode"
     ):
         Cache("memory:").of("value", ttl="1h")(make_loader(declared, None))
-
-
-async def test_unserializable_untyped_result_raises_error_suggesting_encode(cache: Cache) -> None:
-    with pytest.raises(TypeError, match=r"Opaque.*encode="):
-        await cache.of("value", ttl="1h")(make_loader(Any, Opaque()))()
 
 
 async def test_encode_and_decode_hooks_apply_to_loads_and_write_behind(cache: Cache) -> None:
@@ -330,21 +432,6 @@ async def test_cached_method_accepts_annotations_that_are_not_defined_yet(cache:
     find: Any = Shop.find
     assert [await find(1), await find(1)] == [Shop(1)] * 2
     assert find.stats.loads == 1
-
-
-async def test_caching_pydantic_model_without_return_annotation_raises_type_error(
-    cache: Cache,
-) -> None:
-    with pytest.raises(TypeError, match="declare its exact return type"):
-        await cache.of("untyped", ttl="1h")(make_loader(Any, Product(id=1)))()
-
-
-async def test_caching_model_with_non_idempotent_validator_raises_type_error(cache: Cache) -> None:
-    class Price(BaseModel):
-        cents: Annotated[int, AfterValidator(lambda dollars: dollars * 100)]
-
-    with pytest.raises(TypeError, match="changes each time"):
-        await cache.of("price", ttl="1h")(make_loader(Price, Price(cents=1)))()
 
 
 def test_validator_that_calls_a_cached_function_does_not_deadlock(

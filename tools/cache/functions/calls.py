@@ -168,7 +168,9 @@ class Calls:
     ) -> LoadedValue:
         started_at = monotonic()
         loaded = await self.fills.load(call)
-        queue.share(LookupResult(loaded.value, "loaded by another caller"), started_at)
+        # An uncacheable value may be an iterator, which only one caller could read.
+        if loaded.payload is not None:
+            queue.share(LookupResult(loaded.value, "loaded by another caller"), started_at)
         return loaded
 
     async def _wait_for_value_or_lease(

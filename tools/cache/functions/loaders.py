@@ -17,7 +17,7 @@ from ..storage.single_flight import LoadedValue
 from .callers import current_transaction
 from .keys import KeyTemplate
 from .policy import CachePolicy, Stats
-from .values import Codec, is_same_value
+from .values import Codec, UncacheableError
 
 #: TTL jitter, so that values stored at the same time don't all expire at the same time.
 _TTL_JITTER: Final = 0.1
@@ -50,7 +50,6 @@ class Loader:
         self._tag_templates = tags
         self._stats = stats
         self._codec = codec
-        self._has_warned = False
         #: How long the caller that starts a refresh waits before it accepts the stale value.
         self.refresh_wait_ms = policy.soft_timeout_ms
         self.limiter = LoopLocal(
@@ -125,7 +124,7 @@ class Loader:
             )
 
     async def serialize(self, call: CallKeyAndArgs, value: object) -> LoadedValue:
-        """Prepare a value for storage."""
+        """Prepare a value for storage, unless the cache would change it."""
         values = {**call.args_by_name, "result": value}
         has_result = value is not ABSENT and value is not None
         tags = [
@@ -136,8 +135,13 @@ class Loader:
         if value is ABSENT:
             payload = msgspec.msgpack.encode(None)
             return LoadedValue(ABSENT, payload, self._policy.absent_ttl_ms, 0, tags)
-        payload = self._codec.encode(value)
-        stored = self._round_tripped_value(value, payload)
+        try:
+            payload, stored = self._codec.round_trip(value)
+        except UncacheableError as failure:
+            if not self._stats.uncacheable_values:
+                LOG.warning("returning a value without caching it, because %s", failure)
+            self._stats.uncacheable_values += 1
+            return LoadedValue(value, payload=None)
         if (
             self._policy.compress_min_bytes is not None
             and len(payload) >= self._policy.compress_min_bytes
@@ -145,32 +149,3 @@ class Loader:
             payload = await run_in_thread(compress_payload, payload)
         ttl_ms = round(self._policy.ttl_ms_for_value(value) * (1 - _TTL_JITTER * random.random()))
         return LoadedValue(stored, payload, ttl_ms, self._policy.stale_window_ms, tags)
-
-    def _round_tripped_value(self, value: object, payload: bytes) -> object:
-        """Return the value as decoded from its payload, so that hits and misses are consistent."""
-        codec = self._codec
-        try:
-            stored = codec.decode(payload)
-        except (msgspec.DecodeError, RecursionError) as failure:
-            self._warn_once(
-                f"a value that is not a valid {codec.type_name} and can't be cached: {failure}"
-            )
-            return value
-        # Types that need custom hooks may not implement equality.
-        if not (self._has_warned or codec.has_custom_encoder or is_same_value(stored, value)):
-            if not is_same_value(codec.decode(codec.encode(stored)), stored):
-                raise codec.cannot_store_error(
-                    "the value changes each time it is validated",
-                    "make its validators return already valid values unchanged",
-                )
-            self._warn_once(
-                "a value that changes when serialized, and callers receive the changed value; "
-                "declare its exact type to preserve dates, tuples and classes, and use UTC or a "
-                "fixed offset as the time zone"
-            )
-        return stored
-
-    def _warn_once(self, description: str) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            LOG.warning("%s returns %s", self._codec.function_name, description)

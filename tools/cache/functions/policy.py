@@ -26,6 +26,11 @@ _METRICS: Final = (
     ("loads", "loads_total", "Loader calls"),
     ("failed_loads", "failed_loads_total", "Loader calls that raised an exception"),
     ("unprotected_loads", "unprotected_loads_total", "Loads while the cache was unavailable"),
+    (
+        "uncacheable_values",
+        "uncacheable_values_total",
+        "Values that weren't cached, because serialization would have changed them",
+    ),
 )
 
 
@@ -163,6 +168,8 @@ class Stats:
     failed_loads: int = 0
     #: Loads without a lease, because the cache was unavailable.
     unprotected_loads: int = 0
+    #: Values that weren't cached, because serialization would have changed them.
+    uncacheable_values: int = 0
 
 
 def metrics_text(functions: Iterable[tuple[str, Stats]]) -> str:

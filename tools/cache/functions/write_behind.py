@@ -110,7 +110,8 @@ class WriteBehindQueue:
 
     async def enqueue_change(self, key: bytes, argument: object, value: object) -> None:
         """Add a change to the queue."""
-        payload = _DELETION_MARKER_PAYLOAD if value is ABSENT else self.codec.encode(value)
+        # The writer receives the decoded value, so a changed one would reach the database.
+        payload = _DELETION_MARKER_PAYLOAD if value is ABSENT else self.codec.round_trip(value)[0]
         id = msgspec.msgpack.encode(argument)
         most = max(1, self.max_pending // _QUEUE_PARTITIONS)
         reply = await self.cache_state.store.write_and_invalidate_local(
