@@ -3,6 +3,7 @@
 Replies are untrusted. Invalid RESP raises `hiredis.ProtocolError`.
 """
 
+import re
 from collections.abc import Callable
 from types import EllipsisType
 from typing import Any
@@ -11,6 +12,8 @@ import hiredis
 
 #: Error messages may contain arbitrary bytes.
 _ERROR_TEXT_CODEC = ("utf-8", "surrogateescape")
+#: Consecutive status and integer replies, such as the replies to a pipeline of writes.
+_SIMPLE_REPLIES_PATTERN = re.compile(rb"(?:[+:][^\r\n]*+\r\n)++")
 
 
 class RawReader:
@@ -51,6 +54,15 @@ class RawReader:
         del self._data[: self._scanned_bytes]
         self._scanned_bytes = 0
         self._remaining_elements = 1
+        return raw
+
+    def take_simple_replies(self) -> bytes | None:
+        """Remove and return all leading status and integer replies, or None if there are none."""
+        found = _SIMPLE_REPLIES_PATTERN.match(self._data)
+        if found is None:
+            return None
+        raw = found[0]
+        del self._data[: len(raw)]
         return raw
 
     def _skip_element(self) -> bool:
@@ -97,9 +109,9 @@ class GuardedReader:
 
     def gets(self) -> Any:
         """Return the next reply or push, or `...` if it is incomplete."""
-        # To hiredis, attributes are a reply of their own, so it may still hold the actual reply.
+        # hiredis may still hold simple replies, or the reply that follows a set of attributes.
         if not self._decoder.has_data():
-            raw = self._splitter.take_reply()
+            raw = self._splitter.take_simple_replies() or self._splitter.take_reply()
             if raw is None:
                 return ...
             self._decoder.feed(raw)
