@@ -7,7 +7,7 @@ Unrelated files are never touched.
 
 import hashlib
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -104,10 +104,14 @@ class Bucket:
                 "run the backup again",
             )
 
+    def size_bytes(self, directory: str, name: str) -> int:
+        with self._translate_errors():
+            return self._store.head(f"{directory}/{name}".lstrip("/"))["size"]
+
     def read(self, directory: str, name: str) -> Iterator[bytes]:
         path = f"{directory}/{name}".lstrip("/")
+        total = self.size_bytes(directory, name)
         with self._translate_errors():
-            total = self._store.head(path)["size"]
             for start in range(0, total, _FILE_CHUNK_BYTES):
                 end = min(start + _FILE_CHUNK_BYTES, total)
                 yield bytes(self._store.get_range(path, start=start, end=end))
@@ -131,9 +135,13 @@ def parse_backup_location(text: str) -> BackupLocation:
     return Bucket(text) if "://" in text else Directory(Path(text))
 
 
-def checksum(path: Path) -> str:
+def checksum(path: Path, advance: Callable[[int], None] = lambda size_bytes: None) -> str:
+    digest = hashlib.sha256()
     with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
+        while part := file.read(_FILE_CHUNK_BYTES):
+            digest.update(part)
+            advance(len(part))
+    return digest.hexdigest()
 
 
 def timestamped_directory_name() -> str:

@@ -122,12 +122,13 @@ class SnapshotTransfer:
         is_same_history = own["master_replid"] == self._info_at_pause["master_replid"]
         return is_same_history and int(own["master_repl_offset"]) >= offset
 
-    def rdb_chunks(self) -> Iterator[bytes]:
-        """Yield the contents of the RDB file in chunks."""
+    def rdb_chunks(self, on_size: Callable[[int], None]) -> Iterator[bytes]:
+        """Report the size of the RDB file, and then yield its contents in chunks."""
         length = self._read_line(b"$")
         if not length.isdigit():
             raise self._no_snapshot_error(length)
         remaining = int(length)
+        on_size(remaining)
         while remaining:
             chunk = (self._buffer or self._receive())[:remaining]
             self._buffer = b""

@@ -113,9 +113,18 @@ class CommandOutput:
                 self.print_progress(f"  waiting: {text}")
                 self._last_waiting_message = text, time.monotonic()
             return
-        width = shutil.get_terminal_size().columns - 1
-        shown = colorize(f"  waiting: {text}"[:width], "dim", sys.stderr) if text else ""
-        print(f"\r\033[K{shown}", end="", file=sys.stderr, flush=True)
+        self.show_status(f"  waiting: {text}" if text else "")
+
+    def show_status(self, text: str) -> None:
+        """Replace the status line, or print a new line if stderr isn't a terminal."""
+        if self._is_quiet:
+            return
+        if sys.stderr.isatty():
+            width = shutil.get_terminal_size().columns - 1
+            shown = colorize(text[:width], "dim", sys.stderr) if text else ""
+            print(f"\r\033[K{shown}", end="", file=sys.stderr, flush=True)
+        elif text:
+            self.print_progress(text)
 
     def console(self) -> Console:
         from rich.console import Console

@@ -48,11 +48,6 @@ def encode_payload_chunks(value: Value) -> Iterator[bytes]:
     yield total.to_bytes(opcodes.CHECKSUM_BYTES, "little")
 
 
-def payload_from_module_body(body: bytes) -> bytes:
-    """Build a payload from a module value that is already serialized as in a snapshot."""
-    return payload_from_body(opcodes.MODULE_2, body)
-
-
 def payload_from_body(type_number: int, body: bytes) -> bytes:
     """Build a payload from a serialized value whose type exists in the default RDB version."""
     payload = b"%c%b%b" % (type_number, body, _ENCODED_DEFAULT_VERSION)

@@ -8,11 +8,14 @@ import pytest
 
 from clustrio.node.formats.rdb import opcodes
 from clustrio.node.formats.rdb.lengths import encode_length, encode_string
+from clustrio.tools.admin import cli
+from clustrio.tools.admin.key_restore import KeyRestorer
 from clustrio.tools.local.cluster import LocalCluster, without_relay
 
 from ....support.admin_commands import run_admin
+from ....support.memory_node import MemoryNode
 from ....support.rdb.harness import build_snapshot, metadata_field
-from ....support.waiting import LONG_NODE_TIMEOUT_MS
+from ....support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 from .harness import LIBRARY, call_in_database, flush_keys_and_functions
 
 pytestmark = pytest.mark.slow
@@ -229,3 +232,138 @@ def test_resumed_restore_waits_until_replicas_have_keys_of_first_attempt(tmp_pat
         primary.call("SET", "c", "x")
         run_admin("restore", primary.address, path, "--skip-existing", "--yes").assert_exit_code()
         assert replica.call("DBSIZE") == 1
+
+
+def string_item(name: bytes, value: bytes = b"x") -> bytes:
+    return b"\x00" + encode_string(name, False) + encode_string(value, False)
+
+
+#: Enough keys for several batches, which all belong to the first node.
+FILLER = b"".join(string_item(b"{b}%d" % number, bytes(200)) for number in range(3000))
+
+
+def json_item(name: bytes, text: bytes) -> bytes:
+    """Return a well-formed module value, which only a node can tell from valid JSON."""
+    node = MemoryNode()
+    node.call("JSON.SET", "key", "$", "[1]")
+    body = node.call("DUMP", "key")[1:-10]
+    assert encode_string(b"[1]", False) in body
+    body = body.replace(encode_string(b"[1]", False), encode_string(text, False))
+    return bytes([opcodes.MODULE_2]) + encode_string(name, False) + body
+
+
+@pytest.mark.parametrize("with_checksum", [True, False])
+@pytest.mark.parametrize(
+    ("flaw", "message"),
+    [
+        ("type", "unknown type 99"),
+        ("member", "duplicate member"),
+        ("key", "contains '{b}7' more than once"),
+        ("module", "rejected '{b}bad'"),
+        ("size", "raise proto-max-bulk-len"),
+    ],
+)
+def test_restore_changes_nothing_if_last_key_would_be_rejected(
+    cluster: LocalCluster, tmp_path: Path, flaw: str, message: str, with_checksum: bool
+) -> None:
+    flush_keys_and_functions(cluster)
+    first = cluster.nodes[0]
+    item = {
+        "type": b"\x63\x01b\x01x",
+        "member": b"\x02\x01b\x02\x01x\x01x",
+        "key": string_item(b"{b}7"),
+        "module": json_item(b"{b}good", b"[2]") + json_item(b"{b}bad", b"[2"),
+        "size": string_item(b"b", random.Random(1).randbytes(2 << 20)),
+    }[flaw]
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(build_snapshot(FILLER, item, with_checksum=with_checksum))
+    first.call("CONFIG", "SET", "proto-max-bulk-len", "1mb")
+    try:
+        refused = run_admin("restore", first.address, path, "--yes").assert_exit_code(1)
+    finally:
+        first.call("CONFIG", "SET", "proto-max-bulk-len", "512mb")
+    assert message in refused.err
+    assert first.call("DBSIZE") == 0
+
+
+def test_restore_into_empty_cluster_changes_nothing_if_user_cannot_access_a_key(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
+    flush_keys_and_functions(cluster)
+    first = cluster.nodes[0]
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(build_snapshot(FILLER, string_item(b"b")))
+    for node in cluster.nodes:
+        node.call("ACL", "SETUSER", "limited", "on", ">secret", "+@all", "~{b}*")
+    try:
+        refused = run_admin("restore", first.address, path, "--yes", "--user=limited", "-a=secret")
+    finally:
+        for node in cluster.nodes:
+            node.call("ACL", "DELUSER", "limited")
+    assert "NOPERM" in refused.assert_exit_code(1).err
+    assert first.call("DBSIZE") == 0
+
+
+def test_restore_into_empty_cluster_does_not_look_up_each_key(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
+    flush_keys_and_functions(cluster)
+    first = cluster.nodes[0]
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(build_snapshot(FILLER))
+    first.call("CONFIG", "RESETSTAT")
+    run_admin("restore", first.address, path, "--yes").assert_exit_code()
+    assert int(first.info("stats")["keyspace_misses"]) < 10
+    assert int(first.info("stats")["keyspace_hits"]) < 10
+    assert first.call("DBSIZE") == 3000
+
+
+@pytest.mark.parametrize("cause", ["deleted", "evicted"])
+def test_restore_fails_if_key_is_lost_before_verification(
+    cluster: LocalCluster,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    cause: str,
+) -> None:
+    flush_keys_and_functions(cluster)
+    first = cluster.nodes[0]
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(build_snapshot(string_item(b"b")))
+    verify = KeyRestorer.verify_keys_exist
+
+    def lose_key_and_verify(restorer: KeyRestorer) -> None:
+        if cause == "deleted":
+            first.call("DEL", "b")
+        else:
+            first.call("CONFIG", "SET", "maxmemory", 1, "maxmemory-policy", "allkeys-random")
+            wait_for(lambda: first.call("DBSIZE") == 0)
+            first.call("CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+            first.call("SET", "{b}makes the count right", 1)
+        verify(restorer)
+
+    monkeypatch.setattr(KeyRestorer, "verify_keys_exist", lose_key_and_verify)
+    assert cli.main(["restore", first.address, str(path), "--yes"]) == 1
+    assert "1 key missing" in capsys.readouterr().err
+
+
+def test_restore_that_ran_out_of_memory_can_be_repeated(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
+    flush_keys_and_functions(cluster)
+    first = cluster.nodes[0]
+    path = tmp_path / "dump.rdb"
+    items = (string_item(b"{b}%d" % number, bytes(5000)) for number in range(2000))
+    path.write_bytes(build_snapshot(*items))
+    first.call("CONFIG", "SET", "repl-backlog-size", "1mb")
+    first.call("CONFIG", "SET", "maxmemory", int(first.info("memory")["used_memory"]) + 4_000_000)
+    try:
+        refused = run_admin("restore", first.address, path, "--yes").assert_exit_code(1)
+    finally:
+        first.call("CONFIG", "SET", "maxmemory", 0)
+    assert "incomplete" in refused.err
+    stored = first.call("DBSIZE")
+    repeated = run_admin("restore", first.address, path, "--yes", "--skip-existing", "--json")
+    counts = repeated.assert_exit_code().document
+    assert (counts["skipped"], counts["keys"]) == (stored, 2000 - stored)
+    assert first.call("DBSIZE") == 2000
