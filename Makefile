@@ -94,8 +94,23 @@ COLLECT := CLUSTRIO_PURE=1 $(BIN)/python -m pytest --collect-only --quiet
 .PHONY: test-upgrade test-windows mutants soak coverage check format bench instructions docs lock
 .PHONY: playwright check-platforms test-setups test-versions test-oldest test-newest collect release clean
 
-help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
+# Prints a heading, and then each of the targets with the comment that follows its rule.
+DESCRIBE = echo '$(1):'; for target in $(2); do \
+	printf '  make %-16s %s\n' $$target "$$(sed -n "s/^$$target:.*\#\# //p" Makefile)"; done
+
+help:
+	@$(call DESCRIBE,Start here,up test check docs install)
+	@echo
+	@$(call DESCRIBE,More tests,test-all test-slow test-nightly test-pure test-shuffled \
+		test-sanitized coverage mutants soak)
+	@echo
+	@$(call DESCRIBE,Other servers and platforms,test-servers test-emulated test-portable \
+		test-windows check-platforms test-versions test-upgrade test-kubernetes test-langchain \
+		test-setups)
+	@echo
+	@$(call DESCRIBE,Maintenance,format bench instructions lock release clean)
+	@echo
+	@echo "Where a target names a variable, pass its options as in: make up UP_ARGUMENTS=--help"
 
 install: $(STAMP) core ## create the virtual environment and install everything into it
 
@@ -163,7 +178,7 @@ $(PLAYWRIGHT): $(STAMP) $(LOCKS)/browser.txt
 	@touch $@
 
 # Doesn't wait for the core to compile. Until it's ready, servers use the pure-Python core.
-up: $(RUNTIME) ## start a local cluster and display its status (UP_ARGUMENTS='--primaries 5')
+up: $(RUNTIME) ## start a six-node cluster, and a page where you can break it (UP_ARGUMENTS)
 	@if $(IS_COMPILED); then :; \
 	elif $(HAS_FAILED); then \
 		echo "using the slower pure-Python core because compilation failed; see $(VENV)/compiled.log"; \
@@ -178,7 +193,7 @@ up: $(RUNTIME) ## start a local cluster and display its status (UP_ARGUMENTS='--
 	@$(BIN)/clustrio up $(UP_ARGUMENTS)
 
 # See tests/README.md for which tests each target runs.
-test: ## run the main tests that aren't marked slow (TESTS=tests/node PYTEST_ARGUMENTS='-k resp')
+test: ## run the quick tests, or those in TESTS=tests/node (PYTEST_ARGUMENTS)
 	@$(MAKE) --no-print-directory --silent --jobs=2 core $(COLLECTED)
 	$(PYTEST) -m 'not slow' -rfE $(or $(TESTS),$(MAIN_TESTS)) $(PYTEST_ARGUMENTS)
 
@@ -240,7 +255,7 @@ test-oldest test-newest: $(UV) core
 	build/$@/bin/python -m pytest -n $(WORKERS) --dist worksteal -m 'not nightly' \
 		$(VERSION_TESTS) $(PYTEST_ARGUMENTS)
 
-test-setups: $(TEST_TOOLS) ## run `make up` and `make test` in fresh copies; needs micromamba (SETUPS_ARGUMENTS=--help)
+test-setups: $(TEST_TOOLS) ## run `make up` and `make test` in fresh copies; needs micromamba (SETUPS_ARGUMENTS)
 	$(BIN)/python -m clustrio.tools.dev.release.setups $(SETUPS_ARGUMENTS)
 
 # This installs a pytest plugin that slows every later start of pytest by a second.
@@ -249,7 +264,7 @@ test-langchain: install ## test the LangChain example
 	@$(PIP_LOCKED) $(LOCKS)/langchain.txt --ignore-requires-python
 	$(BIN)/python -m pytest tests/test_readmes.py -k langchain
 
-test-kubernetes: install ## test the Helm chart on Kubernetes; needs root (KUBERNETES_ARGUMENTS=--help)
+test-kubernetes: install ## test the Helm chart on Kubernetes; needs root (KUBERNETES_ARGUMENTS)
 	$(BIN)/python -m clustrio.tests.deploy $(KUBERNETES_ARGUMENTS)
 
 # A commit is installed with its own locked dependencies, if it has any.
@@ -266,11 +281,11 @@ test-upgrade: install ## test a rolling upgrade and rollback (FROM=a commit, tag
 	$(BIN)/python -m pytest tests/cluster/test_upgrade.py -rP \
 		--earlier-server=$(EARLIER)/venv/bin/clustrio-server $(PYTEST_ARGUMENTS)
 
-test-windows: install ## test the Windows wheel under Wine; needs micromamba (WINDOWS_ARGUMENTS=--help)
+test-windows: install ## test the Windows wheel under Wine; needs micromamba (WINDOWS_ARGUMENTS)
 	@$(PIP_LOCKED) $(LOCKS)/release.txt
 	$(BIN)/python -m clustrio.tools.dev.windows $(WINDOWS_ARGUMENTS)
 
-mutants: install ## plant bugs one at a time, and report what catches them (MUTANTS_ARGUMENTS=--help)
+mutants: install ## plant bugs one at a time, and report what catches them (MUTANTS_ARGUMENTS)
 	$(if $(MUTANTS_ARGUMENTS),,$(PYTEST) -k injected_bug $(PROTOCOL_BUG_TESTS))
 	$(BIN)/python -m clustrio.tests.mutants $(MUTANTS_ARGUMENTS)
 
@@ -313,7 +328,7 @@ format: $(STAMP) ## format the code and apply ruff's automatic fixes
 	$(BIN)/ruff format .
 	$(PRETTIER) --write
 
-bench: install ## measure the published figures again; takes hours (BENCH_ARGUMENTS=--help)
+bench: install ## measure the published figures again; takes hours (BENCH_ARGUMENTS)
 	$(BIN)/python -m clustrio.tools.dev.bench $(BENCH_ARGUMENTS)
 	@$(BIN)/python -m clustrio.tools.dev.gen.benchmarks
 

@@ -1,6 +1,7 @@
-"""The Makefile's rule for the compiled core."""
+"""The Makefile's help, and its rule for the compiled core."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -110,3 +111,14 @@ def test_build_fails_with_reason_if_core_cannot_be_imported(tree: Path) -> None:
 def test_core_sources_script_prints_source_digest() -> None:
     printed = subprocess.check_output([sys.executable, "-P", inputs.__file__], text=True)
     assert printed.strip() == inputs.source_digest()
+
+
+@pytest.mark.skipif(shutil.which("make") is None, reason="make is not installed")
+def test_make_help_lists_every_target_that_has_a_description() -> None:
+    """The groups of `make help` name their targets, so a new target could be left out."""
+    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
+    described = re.findall(r"^([a-z-]+):.*## (.+)", makefile, re.MULTILINE)
+    output = subprocess.check_output(["make", "help"], cwd=ROOT, text=True)
+    listed = re.findall(r"^  make (\S+) +(.*)", output, re.MULTILINE)
+    assert described
+    assert sorted(listed) == sorted(described)
