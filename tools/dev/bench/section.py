@@ -73,8 +73,8 @@ class Sentence:
     path: str
     template: str
     numbers: Mapping[str, str]
-    #: Whether the page must have a `provenance_note()`. Sample output needs none, and the README's
-    #: figures are covered by the caption of its table.
+    #: Whether the page must have a `provenance_note()`. Sample output needs none, and the README
+    #: links to the benchmark page, which names the commits.
     needs_note: bool = True
 
     def apply(self, page: str) -> str:

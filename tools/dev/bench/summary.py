@@ -1,13 +1,13 @@
-"""The README's comparison with Redis and Valkey, which combines the results of several sections."""
+"""The comparisons with Redis and Valkey that combine the results of several sections."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from attrs import frozen
 
 from .availability import PARTITIONS, SHORT_NODE_TIMEOUT_MS, Event
 from .comparison import format_cost
-from .harness import FAULTS, format_seconds
+from .harness import CRASH, FAULTS, format_seconds
 from .results import SectionResults, format_provenance
 from .section import BENCHMARK_PAGE, PageError, Table
 from .servers import CLUSTRIO, REDIS, VALKEY
@@ -51,17 +51,18 @@ def _failover_row(fault: str) -> _Row:
     )
 
 
-_ROWS: Final = (
+_MEMORY_ROW: Final = _Row(
+    "Memory per key with a 64-byte value",
+    "commands",
+    ("memory: String of 64 bytes",),
+    "bytes_per_element",
+    "bytes",
+)
+_BENCHMARK_PAGE_ROWS: Final = (
     _cpu_row("CPU per `GET`, alone / in pipelines of 16", "GET with the defaults"),
     _cpu_row("The same for `SET`, with a replica", "SET with `min-replicas-to-write`"),
     _cpu_row("Both, also with 1 KB values, TLS, an ACL and an AOF", "The production workload"),
-    _Row(
-        "Memory per key with a 64-byte value",
-        "commands",
-        ("memory: String of 64 bytes",),
-        "bytes_per_element",
-        "bytes",
-    ),
+    _MEMORY_ROW,
     *map(_failover_row, FAULTS),
     _Row(
         "Acknowledged writes lost in a partition of 4 s / 30 s",
@@ -71,18 +72,67 @@ _ROWS: Final = (
         "s",
     ),
 )
+#: A selection of the same results, with one figure in each cell.
+_README_ROWS: Final = (
+    _Row("CPU per `GET`", "settings", ("GET with the defaults -P 1",), "cpu_us", "µs"),
+    _Row(
+        "CPU per `GET`, in pipelines of 16",
+        "settings",
+        ("GET with the defaults -P 16",),
+        "cpu_us",
+        "µs",
+    ),
+    _Row(
+        "CPU per request, with TLS, an AOF and a replica",
+        "settings",
+        ("The production workload -P 1",),
+        "cpu_us",
+        "µs",
+    ),
+    _MEMORY_ROW,
+    *(
+        _Row(
+            f"Failover after a {fault.lower()}",
+            "availability",
+            (Event(fault).name,),
+            "outage_s",
+            "s",
+        )
+        for fault in FAULTS
+    ),
+    _Row(
+        "Failover after a crash, with a node timeout of 1 s",
+        "availability",
+        (Event(CRASH, SHORT_NODE_TIMEOUT_MS).name,),
+        "outage_s",
+        "s",
+    ),
+    *(
+        _Row(
+            f"Seconds of writes lost in a {case.lower()}",
+            "availability",
+            (case,),
+            "lost_writes_s",
+            "s",
+        )
+        for case in PARTITIONS
+    ),
+)
+
+
+def _format_rows(rows: Sequence[_Row], results: Mapping[str, SectionResults]) -> list[list[str]]:
+    cells = [["Measurement", *map(results["commands"].label, _SERVERS)]]
+    for row in rows:
+        cells.append([row.label, *(row.cell(results[row.section], server) for server in _SERVERS)])
+    return cells
 
 
 def summary_tables(results: Mapping[str, SectionResults]) -> list[Table]:
-    """Return the table for the README and for the benchmark page, given all sections' results."""
-    rows = [["Measurement", *map(results["commands"].label, _SERVERS)]]
-    for row in _ROWS:
-        rows.append([row.label, *(row.cell(results[row.section], server) for server in _SERVERS)])
-    provenance = format_provenance(*(results[row.section].conditions for row in _ROWS))
+    """Return the tables for the README and for the benchmark page, given all sections' results."""
+    conditions = (results[row.section].conditions for row in _BENCHMARK_PAGE_ROWS)
+    provenance = format_provenance(*conditions)
     caption = f"Medians of three runs {provenance}. Ignore differences below 20%."
-    # The README has no room for a separate note about the startup time below its table.
-    startup_note = f"Startup was timed {format_provenance(results['startup'].conditions)}."
     return [
-        Table("summary", rows, "README.md", f"{caption} {startup_note}"),
-        Table("summary", rows, BENCHMARK_PAGE, caption),
+        Table("summary", _format_rows(_README_ROWS, results), "README.md"),
+        Table("summary", _format_rows(_BENCHMARK_PAGE_ROWS, results), BENCHMARK_PAGE, caption),
     ]
