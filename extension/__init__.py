@@ -93,3 +93,7 @@ __all__ = [
     "watches",
     "wrong_arity",
 ]
+
+# Tracebacks should show the name that users import, such as `clustrio.extension.Error`.
+for _error in (Error, PartialError):
+    _error.__module__ = __name__

@@ -1,11 +1,17 @@
 """The names that the top-level `clustrio` package exports."""
 
 import ast
+import pickle
 import subprocess
 import sys
+import traceback
 from pathlib import Path
+from types import ModuleType
+
+import pytest
 
 import clustrio
+from clustrio import extension
 
 _IMPORT_ERRORS_SCRIPT = """
 import sys
@@ -43,3 +49,15 @@ def test_importing_public_exceptions_loads_only_error_modules() -> None:
         "clustrio.tools.local",
         "clustrio.tools.local.errors",
     ]
+
+
+@pytest.mark.parametrize("package", [clustrio, extension], ids=lambda each: each.__name__)
+def test_tracebacks_show_the_public_names_of_exceptions(package: ModuleType) -> None:
+    names = [name for name in dir(package) if name.endswith("Error")]
+    assert names
+    for name in names:
+        kind = getattr(package, name)
+        (line,) = traceback.format_exception_only(kind.__new__(kind))
+        assert line.partition(":")[0].strip() == f"{package.__name__}.{name}"
+        # A process pool pickles exceptions, which looks their classes up by that name.
+        assert pickle.loads(pickle.dumps(kind)) is kind

@@ -156,6 +156,9 @@ def test_api_reference_has_the_source_of_every_documented_class(tmp_path: Path) 
     copy_documented_modules(tmp_path)
     names = re.findall(r"::: (\S+)", "\n".join(dict(classes.pages()).values()))
     modules = {each.__module__ for each in map(resolve_name, names) if isinstance(each, type)}
+    # Exceptions report their public package instead of the module that defines them.
+    modules -= {"clustrio", "clustrio.extension"}
+    modules |= {module for module in clustrio._EXPORTS_BY_MODULE if module.endswith(".errors")}
     assert modules
     assert [m for m in modules if not (tmp_path / f"{m.replace('.', '/')}.py").exists()] == []
 

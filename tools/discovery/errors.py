@@ -11,3 +11,8 @@ class NodeDownError(LocalServerError):
 
 class WaitTimeoutError(LocalServerError):
     """A wait timed out. The message describes the condition that was still unmet."""
+
+
+# Tracebacks should show the name that users import, such as `clustrio.NodeDownError`.
+for _error in (LocalServerError, NodeDownError, WaitTimeoutError):
+    _error.__module__ = "clustrio"

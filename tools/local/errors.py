@@ -22,6 +22,11 @@ class NotSupportedError(LocalServerError):
     """The operation is not supported for this kind of node."""
 
 
+# Tracebacks should show the name that users import, such as `clustrio.PortInUseError`.
+for _error in (NodeStartError, PortInUseError):
+    _error.__module__ = "clustrio"
+
+
 def crash_error(name: str, log: str) -> NodeDownError:
     """Return the error for a crash, which undoing a fault must not hide."""
     end = "\n".join(log.splitlines()[-20:])[-3000:]

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from functools import cached_property
 from pkgutil import resolve_name
+from textwrap import dedent
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -95,7 +96,8 @@ def _class_entries(kind: str, name: str, cls: type, *, has_public_init: bool) ->
         if each is cls or each.__module__.startswith(_CLUSTER_PARTS_PREFIX)
     ]
     members = {member: value for each in parts for member, value in vars(each).items()}
-    if has_public_init and inspect.isfunction(init := members.get("__init__")):
+    init = members.get("__init__")
+    if has_public_init and inspect.isfunction(init):
         yield from _constructor_entries(kind, name, init)
     for member, value in members.items():
         value = getattr(value, "__func__", value)
@@ -105,9 +107,11 @@ def _class_entries(kind: str, name: str, cls: type, *, has_public_init: bool) ->
         ):
             detail = "" if is_property else _signature(value)
             yield Entry(kind, name, member, detail, value.__doc__)
-    if issubclass(cls, Exception) and "__init__" not in vars(cls):
-        return  # It has no attributes, and reading the source is slow.
-    source = "".join(map(inspect.getsource, parts))
+    if issubclass(cls, Exception):
+        # `inspect` can't find the source of these classes, whose `__module__` is the public one.
+        source = dedent(inspect.getsource(init)) if init else ""
+    else:
+        source = "".join(map(inspect.getsource, parts))
     comments = {member: text for text, member in _COMMENTED_ATTRIBUTE_PATTERN.findall(source)}
     fields = [
         ast.unparse(statement.target)
