@@ -22,6 +22,7 @@ from ..admin.options import (
     positive_int,
     seed_address,
 )
+from ..admin.screen import colorize
 from ..common.argument_parsing import Parser, format_os_error
 from .connection import CannotConnectError, ClusterConnection
 from .session import Shell
@@ -130,7 +131,7 @@ def main(arguments: Sequence[str]) -> int:
 def _run_session(address: Address, access: ConnectionOptions, options: argparse.Namespace) -> int:
     def print_notice(text: str) -> None:
         if sys.stderr.isatty():
-            print(f"\033[2m-> {text}\033[0m", file=sys.stderr)
+            print(colorize(f"-> {text}", "dim", sys.stderr), file=sys.stderr)
 
     client = ClusterConnection(
         address,

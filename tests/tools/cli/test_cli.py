@@ -26,6 +26,7 @@ from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.cli import connection
 from clustrio.tools.cli.cli import main
 from clustrio.tools.cli.connection import ClusterConnection
+from clustrio.tools.cli.session import Shell
 from clustrio.tools.common import wire
 from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.cluster import LocalCluster, without_relay
@@ -102,6 +103,29 @@ def test_cli_prints_crossslot_hint_to_stderr_without_terminal(
     assert printed.out.startswith("CROSSSLOT ")
     assert "hash tag" in printed.err
     assert "hash tag" not in printed.out
+
+
+@pytest.mark.parametrize("no_color", ["", "1"])
+def test_cli_dims_notes_in_a_terminal_unless_no_color_is_set(
+    run_cli: CliRunner,
+    capfd: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    no_color: str,
+) -> None:
+    def press_ctrl_c(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setenv("NO_COLOR", no_color)
+    for stream in (sys.stdout, sys.stderr):
+        monkeypatch.setattr(stream, "isatty", lambda: True)
+    assert main(["-p", run_cli.port, "GET", SECOND_SHARD_KEY]) == 0
+    assert main(["-p", run_cli.port, "MSET", FIRST_SHARD_KEY, "1", SECOND_SHARD_KEY, "2"]) == 1
+    monkeypatch.setattr(Shell, "_print", press_ctrl_c)
+    assert main(["-p", run_cli.port, "SUBSCRIBE", "news"]) == 0
+    lines = "".join(capfd.readouterr()).splitlines()
+    for text in ("-> ", "hash tag", "listening to"):
+        (line,) = (each for each in lines if text in each)
+        assert ("\x1b" in line) == (not no_color)
 
 
 def test_cli_only_suggests_a_command_for_a_typo(capfd: pytest.CaptureFixture[str]) -> None:
