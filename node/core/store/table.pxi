@@ -1,4 +1,20 @@
-"""The per-slot hash tables: key lookup, insertion and removal."""
+"""The per-slot hash tables: key lookup, insertion and removal.
+
+A table is an array of *words*, each with a key's hash, its TTL bit and the address of its entry.
+`slots.pxi` explains how large tables are split, and `store.pxi` how long an `EntryRef` lives.
+These invariants hold between any two calls:
+
+1. The words are sorted by hash. Each is at or after its *home*, the index that its hash maps to,
+   with no gap in between. `find` can thus stop at the first gap or greater hash. If `drop` just
+   cleared a word, the keys behind it would become unreachable.
+2. A word's TTL bit matches its entry, since `_gather_volatile` selects entries by that bit alone.
+3. `count`, `groups`, `volatile_counts` and their hidden parts are exact. `random_entry_ref`
+   subtracts them without checking any bounds.
+
+A cursor is a slot and a hash, and a batch never ends between two equal hashes. An index would be
+simpler, but removals shift words backward past it, so a scan would skip keys that have existed the
+whole time.
+"""
 
 
 cdef enum:
@@ -303,6 +319,7 @@ cdef class Table:
             if gap < slot.capacity:
                 break
             self._rebuild(slot, slot.homes)  # Rebuilding adds room at the end.
+        # Everything that can fail is done, so `_add_entry` may free the entry after an exception.
         memmove(slot.table_words + index + 1, slot.table_words + index, (gap - index) * 8)
         slot.table_words[index] = make_table_word(entry_ref.hash, entry)
         entry_ref.index = index
@@ -399,6 +416,7 @@ cdef class Table:
                 self._rebuild(slot, slot.count * 2 + 4)
             except MemoryError:
                 pass  # Keep the oversized table.
+        # This comes last, because a finalizer may run, and must find the table consistent.
         free_entry(entry)
         return 0
 
