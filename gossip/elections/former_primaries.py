@@ -12,6 +12,15 @@ have replaced A so soon, and A would be serving again. To avoid that outage, A m
 5. The voters confirm that A1 was still *new* when it failed: they elected it after a fast failure,
    and the node timeout hasn't passed since. Otherwise, Redis would have promoted A1 too, and
    electing A would roll back writes that Redis keeps.
+
+Each voter keeps its own set of new primaries for rule 5, and saves it with its vote:
+
+* A candidate is added when the voter *votes*. Deciding when the claim arrives would be too late:
+  if A1 dies before the voters hear of it, they may have cleared A's FAIL by then, and can no longer
+  detect that the election was early. An entry therefore stays while the claim may still follow.
+* A primary is removed once it is heard from *after* the time limit. A plain timer would fail if A1
+  hangs while it is new, because that is only detected after the node timeout. The timer would have
+  expired by then, and the shard would stay down.
 """
 
 from typing import Final
