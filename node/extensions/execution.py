@@ -5,6 +5,23 @@
   keep them consistent.
 * A function that takes `call` runs like a script: the commands that it calls are propagated instead
   of the request.
+
+**The invariant is that replicas end up with the primary's value, however a function ends.** For a
+write that takes values or keys, and isn't a generator:
+
+| The function                           | Its assignments to a `Key` | What is propagated       |
+|----------------------------------------|----------------------------|--------------------------|
+| Returns                                | Are committed              | The request              |
+| Raises `Error`                         | Are dropped                | Nothing                  |
+| Raises `PartialError` or anything else | Are dropped                | Each value that it read  |
+
+Changes in place can't be rolled back, since that would take a copy of the value before every write.
+A plain `Error` is therefore a promise that nothing has been modified yet.
+
+A generator commits before each suspension, and propagates the values that have changed. If another
+client then deletes or replaces a key, the `Key` drops its old value, which would otherwise be sent
+to the replicas. It can't drop the value after every suspension, because the function may have kept
+a reference, and still modify the stored value.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -341,6 +358,7 @@ def wrap_key_function(
         finally:
             running.end(started_ns)
             running.writable_keys = []  # Don't keep their values alive after a DEL.
+        # Commit before encoding the result, which can fail after the values have changed.
         for key in keys:
             key._commit(event, is_unchanged=running.has_declared_no_change)
         return encode_reply(running, session, result, is_write)
