@@ -12,7 +12,7 @@ import pytest
 from clustrio.node.config import Config, ConfigFileError
 from clustrio.tools.admin.failures import ReplyError
 from clustrio.tools.admin.screen import CommandOutput, colorize_cell
-from clustrio.tools.cache.connections.urls import parse_url
+from clustrio.tools.cache.connections.urls import settings_for_url
 from clustrio.tools.cache.storage.entries import compress_payload, decompress_untrusted
 from clustrio.tools.common import web
 
@@ -41,7 +41,7 @@ def test_cluster_secret_rejects_placeholder_value() -> None:
 
 def test_invalid_cache_url_error_hides_password() -> None:
     with pytest.raises(ValueError, match=r"redis://\*\*\*@host/x"):
-        parse_url(f"redis://:{_SECRET}@host/x")
+        settings_for_url(f"redis://:{_SECRET}@host/x")
 
 
 def test_web_page_token_is_not_passed_on_browser_command_line(

@@ -24,7 +24,7 @@ from clustrio.tools.dev.docs.collect import (
 from clustrio.tools.dev.docs.examples import read_examples, record_transcript
 from clustrio.tools.dev.docs.status import Navigation, page_statuses
 from clustrio.tools.dev.gen import differences
-from clustrio.tools.local.cluster_access import TARGET_KINDS
+from clustrio.tools.discovery.node_names import TARGET_KINDS
 
 from ..support.servers import start_clustrio
 

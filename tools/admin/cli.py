@@ -7,6 +7,7 @@ found, and 2 on a usage error.
 
 import argparse
 import sys
+import textwrap
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from typing import Final, Protocol
@@ -17,6 +18,7 @@ from ...node.platforms import terminal
 from ...slots.plan_moves import PlanError
 from ..common.argument_parsing import Parser, did_you_mean
 from ..common.maturity import with_label
+from ..common.urls import AddressError
 from ..discovery.node_names import NODE_FORMS
 from ..discovery.state_files import StateFileError
 from .connection import command_line
@@ -25,6 +27,7 @@ from .options import add_connection_options, add_output_options, add_redis_cli_a
 from .screen import CommandOutput, CommandResult, escape_control_characters
 
 EXIT_USAGE: Final = 2
+_HELP_WIDTH: Final = 88
 #: The subcommands that have an effect each time they run.
 _NON_IDEMPOTENT_SUBCOMMANDS: Final = ("call", "failover")
 
@@ -94,7 +97,7 @@ def help_text() -> str:
             "",
             "CLUSTER is the HOST:PORT or the redis:// or rediss:// URL of any node. It defaults to",
             "REDIS_URL, or to the cluster that 'clustrio up' runs on this machine.",
-            f"Name a node by {NODE_FORMS}.",
+            textwrap.fill(f"Name a node by {NODE_FORMS}.", _HELP_WIDTH),
             "",
             "Subcommands (the names and options of redis-cli --cluster are also accepted):",
             *lines,
@@ -155,7 +158,7 @@ def run_and_report_errors(
         report = run(options, screen)
         screen.print_json_result(name, report)
         return 0 if report.is_ok else 1
-    except (UsageError, StateFileError) as failure:
+    except (UsageError, AddressError, StateFileError) as failure:
         print(
             f"{screen.program} {name}: {escape_control_characters(str(failure))}", file=sys.stderr
         )

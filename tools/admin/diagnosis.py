@@ -15,8 +15,9 @@ from ...node.cluster_client.slot_migrations import SlotMigrationJob
 from ...slots.hashing import SLOT_COUNT
 from ...slots.plan_fix import NodeView, find_ownership_disagreements
 from ...slots.slotset import SlotSet
+from ..common.urls import parse_address
 from ..observe.plans import ClusterPlanReply, parse_plan
-from .connection import Connection, parse_address
+from .connection import Connection
 from .durable import DurableShard
 from .failures import AdminError, join_hint_lines
 from .load_samples import durable_shards_from_samples, sample_all_nodes

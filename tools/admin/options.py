@@ -18,20 +18,12 @@ from typing import Final
 from ...slots.address import Address
 from ..common.argument_parsing import visible_option_names
 from ..common.tls import TlsSettings
-from ..common.urls import has_tls_scheme, redact_credentials
+from ..common.urls import DEFAULT_PORT, ServerUrl, parse_url, redact_credentials
 from ..common.wire import connect
 from ..discovery.membership import query_member_ports
-from ..discovery.node_names import addresses_by_number, local_cluster_at
+from ..discovery.node_names import addresses_by_number, is_target, local_cluster_at
 from ..discovery.state_files import StateFileError, find_running_cluster, running_clusters
-from .connection import (
-    DEFAULT_PORT,
-    ConnectionOptions,
-    ServerUrl,
-    command_line,
-    parse_address,
-    parse_url,
-    password_from_environment,
-)
+from .connection import ConnectionOptions, command_line, password_from_environment
 from .failures import UsageError
 from .moving import MoveOptions
 from .topology import Cluster
@@ -305,7 +297,7 @@ def command_line_with_overrides(options: argparse.Namespace, **changes: object) 
             args = value
         else:
             args = [value]
-        args = [redact_credentials(str(arg)).replace("***@", "") for arg in args]
+        args = [_without_credentials(str(arg)) for arg in args]
         if not action.option_strings:
             positionals += args
         elif value != action.default:
@@ -313,12 +305,18 @@ def command_line_with_overrides(options: argparse.Namespace, **changes: object) 
     return command_line(*options.parser.prog.split()[1:], *positionals, *flags)
 
 
+def _without_credentials(arg: str) -> str:
+    # A key may contain "@".
+    return arg if is_target(arg) else redact_credentials(arg).replace("***@", "")
+
+
 def parse_new_node_address(text: str, access: ConnectionOptions) -> Address:
     """Parse the address of a new node, which must use the cluster's connection settings."""
-    address = parse_address(text)
-    if has_tls_scheme(text) and access.tls is None:
+    url = parse_url(text)
+    address = url.address
+    if url.uses_tls and access.tls is None:
         raise UsageError(f"{address} requires TLS, but the cluster's address doesn't: add --tls")
-    if parse_url(text).password not in (None, access.password):
+    if url.password not in (None, access.password):
         raise UsageError(
             f"the password for {address} differs from the cluster's: all nodes must accept the "
             "same user and password"

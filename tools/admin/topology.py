@@ -17,10 +17,18 @@ from ...slots.address import Address, is_loopback_host
 from ...slots.hashing import SLOT_COUNT
 from ...slots.plan_moves import Primary
 from ...slots.slotset import SlotSet
-from ..common.urls import redact_credentials
-from ..discovery.node_names import NODE_FORMS, addresses_by_number, is_id_prefix
-from .connection import Connection, ConnectionOptions, close_all, is_same_address, parse_address
-from .failures import AdminError, ReplyError, UnreachableError
+from ..common.urls import parse_address, redact_credentials
+from ..discovery.errors import LocalServerError
+from ..discovery.node_names import (
+    NODE_FORMS,
+    addresses_by_number,
+    is_id_prefix,
+    is_target,
+    local_cluster_at,
+    slot_of_target,
+)
+from .connection import Connection, ConnectionOptions, close_all, is_same_address
+from .failures import AdminError, ReplyError, UnreachableError, UsageError
 
 _MAX_CONCURRENT_QUERIES: Final = 16
 #: A shorter timeout for nodes that their peers have flagged as failed, as they rarely respond.
@@ -296,7 +304,9 @@ class Cluster(AbstractContextManager["Cluster"]):
         return next(node for node in self.nodes if node.node_id == node_id)
 
     def matching_members(self, name: str) -> list[Member]:
-        """Return the members that have an address, port or ID, or a number in a local cluster."""
+        """Return the members that have an address, port or ID, or any other of `NODE_FORMS`."""
+        if is_target(name):
+            return self._members_for_target(name)
         address = parse_address(name) if ":" in name else addresses_by_number(self.seed).get(name)
         nodes = [*self.nodes, *self.unlisted_members]
         if address is None:
@@ -321,12 +331,37 @@ class Cluster(AbstractContextManager["Cluster"]):
                 found = [node for node in external if node.node_id == own.node_id]
         return found
 
+    def _members_for_target(self, target: str) -> list[Member]:
+        """Return the member that a name such as `key:jobs` refers to, if there is one."""
+        kind, _, value = target.partition(":")
+        local = local_cluster_at(self.seed)
+        if local is None and kind != "key":
+            return []
+        if kind == "node":
+            return self.matching_members(value)
+        try:
+            slot = slot_of_target(target, local.primaries if local else 0)
+        except LocalServerError as failure:
+            raise UsageError(str(failure)) from None
+        owners = [node for node in self.primaries if slot in node.nodes_line.slots]
+        if kind != "replica":
+            return owners
+        # Like `LocalCluster.node()`, choose the running replica with the lowest number.
+        numbered = map(str, addresses_by_number(self.seed).values())
+        replicas = {
+            node.name: node
+            for owner in owners
+            for node in self.replicas_of(owner)
+            if node.is_reachable
+        }
+        return [replicas[name] for name in numbered if name in replicas][:1]
+
     def find(self, name: str) -> Member:
         """Return the only member that matches an argument, or raise AdminError."""
         found = self.matching_members(name)
         if len(found) == 1:
             return found[0]
-        shown = redact_credentials(name)
+        shown = name if is_target(name) else redact_credentials(name)
         known = ", ".join(f"{node.node_id[:8]} ({node.name})" for node in found or self.nodes)
         if found:
             raise AdminError(f"{shown!r} is ambiguous: it matches {known}", "use the node's ID")

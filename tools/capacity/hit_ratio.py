@@ -13,6 +13,7 @@ from ..admin.failures import AdminError, UsageError
 from ..admin.options import parse_connection_options, seed_address
 from ..admin.screen import format_size
 from ..admin.topology import Cluster
+from ..common.urls import AddressError
 from ..observe.miss_ratio import MissRatioCurve, combine_curves, parse_curve
 
 _BAR_WIDTH: Final = 40
@@ -26,9 +27,9 @@ def print_hit_ratio_report(options: argparse.Namespace) -> int:
     """Print the curve and the memory needed for `--hit-ratio`. Return the exit code."""
     try:
         curve = _fetch_curve(options)
-    except (AdminError, UsageError) as failure:
+    except (AdminError, UsageError, AddressError) as failure:
         print(f"clustrio capacity: {failure}", file=sys.stderr)
-        return 2 if isinstance(failure, UsageError) else 1
+        return 1 if isinstance(failure, AdminError) else 2
     target_hit_ratio = options.hit_ratio
     multiple = None if target_hit_ratio is None else curve.memory_multiple_for(1 - target_hit_ratio)
     if options.json:

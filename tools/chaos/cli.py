@@ -17,10 +17,10 @@ from typing import Final, TextIO
 
 from attrs import evolve
 
-from ...slots.address import Address
 from ..admin.options import positive_int
 from ..admin.screen import colorize, format_count
 from ..common.argument_parsing import Parser, did_you_mean, format_os_error
+from ..common.urls import AddressError, ServerUrl, parse_url
 from ..local.errors import LocalServerError
 from . import durability_comparison, durable_guarantee
 from .compare import (
@@ -37,7 +37,6 @@ from .compare import (
     shorten_for_quick_run,
     summarize_runs,
 )
-from .durability_comparison import format_aligned_table
 from .export import history_to_edn_lines
 from .history import History, HistoryError, history_to_json_lines, parse_history_untrusted
 from .page import html_report
@@ -51,7 +50,7 @@ from .plan import (
     with_node_timeout,
 )
 from .random_faults import plan_from_seed
-from .report import json_report, text_report
+from .report import align_columns, json_report, text_report
 from .run import run_load_on_existing_cluster, run_plan
 from .user_program import DONE_FILE_ENV_VARIABLE, NeverConnectedError, UserProgram
 from .verdict import EXIT_GUARANTEE_VIOLATED, EXIT_INCONCLUSIVE, EXIT_OK, check_history
@@ -235,7 +234,7 @@ def main(arguments: Sequence[str]) -> int:
         return run(options)
     except SystemExit as exit_request:
         return int(exit_request.code or 0)
-    except (BadPlanError, HistoryError, LocalServerError, OSError) as failure:
+    except (AddressError, BadPlanError, HistoryError, LocalServerError, OSError) as failure:
         message = format_os_error(failure) if isinstance(failure, OSError) else failure
         print(f"clustrio chaos: {message}", file=sys.stderr)
         return 1 if isinstance(failure, NeverConnectedError) else EXIT_USAGE
@@ -301,12 +300,14 @@ def _run_plan_command(options: argparse.Namespace) -> int:
     plan = _select_plan(options)
     progress: Callable[[str], None] = (lambda line: None) if options.quiet else _print_progress
     if options.address is not None:
-        host, _, port = options.address.rpartition(":")
-        if not port.isdigit():
-            raise BadPlanError(f"--address must be HOST:PORT, not {options.address!r}")
-        address = Address(host or "127.0.0.1", int(port))
+        url = parse_url(options.address)
+        if url != ServerUrl(url.address):
+            raise BadPlanError(
+                f"--address doesn't support passwords, TLS or databases: use {url.address}, on a "
+                "cluster that needs none of them"
+            )
         history = run_load_on_existing_cluster(
-            evolve(plan, faults=(), random_faults=None), address, progress=progress
+            evolve(plan, faults=(), random_faults=None), url.address, progress=progress
         )
     else:
         history = run_plan(
@@ -411,7 +412,7 @@ def _compare_write_durability(options: argparse.Namespace) -> int:
     )
     if options.json is not None:
         options.json.write_text(as_json(outcomes, comparison_rows(outcomes)), encoding="utf-8")
-    print(format_aligned_table(durability_comparison.comparison_rows(outcomes)))
+    _print_table(durability_comparison.comparison_rows(outcomes))
     # Only Clustrio affects the exit code, since the other servers don't make these guarantees.
     return _worst_exit_code(
         [each for each in outcomes if found[each.server].server_command is None]
@@ -434,9 +435,7 @@ def _check_durable_guarantee(options: argparse.Namespace) -> int:
     totals = durable_guarantee.totals_by_scenario(outcomes)
     if options.json is not None:
         options.json.write_text(durable_guarantee.as_json(totals), encoding="utf-8")
-    print(
-        format_aligned_table([durable_guarantee.TABLE_HEADER, *(each.cells() for each in totals)])
-    )
+    _print_table([durable_guarantee.TABLE_HEADER, *(each.cells() for each in totals)])
     for violation in (text for each in totals for text in each.violations):
         print(violation)
     has_passed = all(each.has_passed for each in totals)
@@ -447,6 +446,10 @@ def _check_durable_guarantee(options: argparse.Namespace) -> int:
         result += ", but some runs were inconclusive"
     print(colorize(result, _COLORS_BY_EXIT_CODE.get(code, "red"), sys.stdout))
     return code
+
+
+def _print_table(rows: Sequence[Sequence[str]]) -> None:
+    print("\n".join(align_columns(rows, justify=str.rjust)))
 
 
 def _format_duration(seconds: float) -> str:

@@ -18,7 +18,7 @@ from ..local.errors import LocalServerError
 from .history import History, history_to_json_lines
 from .page import comparison_page, html_report
 from .plan import Plan, with_duration, with_node_timeout
-from .report import format_seconds_list
+from .report import align_columns, format_seconds_list
 from .run import LOAD_AFTER_RECOVERY_S, run_plan
 from .verdict import RunStats, Verdict, check_history
 
@@ -195,12 +195,7 @@ def format_side_by_side(rows: Sequence[ComparisonRow]) -> str:
     for plan in dict.fromkeys(row.plan for row in rows):
         found = [row.cells()[1:] for row in rows if row.plan == plan]
         table = list(zip(COLUMNS[1:], *found, strict=True))
-        widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-        lines.append(plan)
-        for line in table:
-            cells = (cell.ljust(width) for cell, width in zip(line, widths, strict=True))
-            lines.append(("  " + "  ".join(cells)).rstrip())
-        lines.append("")
+        lines += [plan, *align_columns(table, indent="  "), ""]
     return "\n".join(lines)
 
 

@@ -88,23 +88,3 @@ def _table_row(name: str, runs: Sequence[RunOutcome]) -> tuple[str, ...]:
     wrong = sum(each.not_linearizable_keys for each in found)
     checked = sum(each.checked_keys for each in found)
     return name, f"{lost:,} of {acknowledged:,}", f"{stale:,}", f"{wrong:,} of {checked:,} keys"
-
-
-def format_aligned_table(rows: Sequence[Sequence[str]]) -> str:
-    """Format a table with left-aligned names and right-aligned numbers.
-
-    Rows with fewer cells contain free text, which may exceed the column width.
-    """
-    count = max(map(len, rows))
-    full_rows = [row for row in rows if len(row) == count]
-    widths = [max(len(row[column]) for row in full_rows) for column in range(count)]
-    widths[0] = max(len(row[0]) for row in rows)
-    lines = []
-    for name, *cells in rows:
-        is_full_row = len(cells) == count - 1
-        shown = [
-            cell.rjust(width) if is_full_row else cell
-            for cell, width in zip(cells, widths[1:], strict=False)
-        ]
-        lines.append("  ".join([name.ljust(widths[0]), *shown]).rstrip())
-    return "\n".join(lines)

@@ -11,7 +11,7 @@ from typing import Final
 
 from attrs import Factory, evolve, frozen
 
-from ..local.cluster_access import TARGET_FORMS, TARGET_PATTERN
+from ..discovery.node_names import TARGET_FORMS, is_target
 from ..local.fault_kinds import PLANS, FaultSetting, faults_of
 
 WORKLOAD_DESCRIPTIONS: Final[Mapping[str, str]] = {
@@ -260,7 +260,7 @@ def _parse_targets(value: object, where: str) -> tuple[str, ...]:
 
 def _parse_target(value: object, where: str) -> str:
     selector = f"node:{value}" if isinstance(value, int) else _parse_string(value, where)
-    if selector in GROUP_TARGETS or TARGET_PATTERN.fullmatch(selector):
+    if selector in GROUP_TARGETS or is_target(selector):
         return selector
     raise BadPlanError(
         f"{where}: unknown target {value!r}; use a node's number, {TARGET_FORMS}, or one of: "

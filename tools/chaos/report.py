@@ -1,7 +1,7 @@
 """The report of a run as text and as JSON, and the wording that all reports share."""
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import attrs
@@ -126,9 +126,22 @@ def _remedy_for_loss(history: History, effect: FaultEffect) -> str:
     return durable
 
 
-def _align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  " + "  ".join(map(str.ljust, row, widths, strict=False)).rstrip() for row in rows]
+def align_columns(
+    rows: Sequence[Sequence[str]], indent: str = "", justify: Callable[[str, int], str] = str.ljust
+) -> list[str]:
+    """Return the lines of a table. `justify` pads all cells but the first of each row.
+
+    A row with fewer cells than the header contains free text, which isn't padded.
+    """
+    full_rows = [row for row in rows if len(row) == len(rows[0])]
+    _, *widths = (max(map(len, column)) for column in zip(*full_rows, strict=True))
+    name_width = max(len(row[0]) for row in rows)
+    lines = []
+    for name, *cells in rows:
+        is_full_row = len(cells) == len(widths)
+        padded = map(justify, cells, widths, strict=True) if is_full_row else cells
+        lines.append(indent + "  ".join([name.ljust(name_width), *padded]).rstrip())
+    return lines
 
 
 def headline(verdict: Verdict) -> str:
@@ -242,10 +255,12 @@ def text_report(history: History, verdict: Verdict) -> str:
     )
     paragraphs = [
         [verdict_line(verdict), headline(verdict)],
-        _align_columns([FAULT_TABLE_HEADER, *faults]) if faults else [],
+        align_columns([FAULT_TABLE_HEADER, *faults], indent="  ") if faults else [],
         [*violations, *(f"  {note}" for note in history.notes)],
         [title, describe_setup(history)],
-        _align_columns([STATS_TABLE_HEADER, *stats_rows(verdict.stats, plan.guarantees)]),
+        align_columns(
+            [STATS_TABLE_HEADER, *stats_rows(verdict.stats, plan.guarantees)], indent="  "
+        ),
     ]
     return "\n\n".join("\n".join(lines) for lines in paragraphs if lines)
 

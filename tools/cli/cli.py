@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 
 from ...slots.address import Address
-from ..admin.connection import DEFAULT_PORT, ConnectionOptions
+from ..admin.connection import ConnectionOptions
 from ..admin.failures import UsageError
 from ..admin.options import (
     add_connection_options,
@@ -24,6 +24,7 @@ from ..admin.options import (
 )
 from ..admin.screen import colorize
 from ..common.argument_parsing import Parser, format_os_error
+from ..common.urls import DEFAULT_PORT, AddressError
 from .connection import CannotConnectError, ClusterConnection
 from .session import Shell
 
@@ -115,7 +116,7 @@ def main(arguments: Sequence[str]) -> int:
         options.database = cluster_urls(options)[0].database or options.database
         access = parse_connection_options(options).with_seed_tls_hostname(address)
         return _run_session(address, access, options)
-    except UsageError as failure:
+    except (UsageError, AddressError) as failure:
         print(f"clustrio cli: {failure}", file=sys.stderr)
         return 2
     except CannotConnectError as failure:

@@ -7,14 +7,15 @@ All calls are blocking, and nodes are identified by their number, starting at 1.
 import json
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from ..common.urls import redact_credentials
+from ..common.urls import AddressError, parse_address, redact_credentials
 from .control_address import ControlAddress, find_control_address
 from .errors import LocalServerError, NodeDownError, WaitTimeoutError
-from .node_names import is_id_prefix
+from .node_names import TARGET_FORMS, is_id_prefix
 
 Event = Mapping[str, object]
 #: The HTTP status that stands for NodeDownError.
@@ -49,14 +50,14 @@ class RemoteCluster:
         assert isinstance(nodes, list)
         return [str(node["addr"]) for node in nodes]
 
-    def node_number(self, name: str, other_forms: str = "") -> int:
-        """Return the number of the node that has an address, a port, an ID or a number.
-
-        `other_forms` describes what else the caller accepts, for the error message.
-        """
+    def node_number(self, name: str) -> int:
+        """Return the number of the node that has an address, a port, an ID or a number."""
         nodes = self.describe()["nodes"]
         assert isinstance(nodes, list)
-        address = name.removeprefix("redis://").replace("localhost:", "127.0.0.1:")
+        address = name
+        # Other text with a colon may be a mistyped target, so it gets the list of all forms.
+        with suppress(AddressError):
+            address = str(parse_address(name)).replace("localhost:", "127.0.0.1:")
         found: list[int] = [
             node["n"]
             for node in nodes
@@ -67,7 +68,7 @@ class RemoteCluster:
             problem = "there is more than one node" if found else "there is no node"
             raise LocalServerError(
                 f"{problem} {redact_credentials(name)}: the nodes are 1 to {len(nodes)}; you can "
-                f"also use a node's port, HOST:PORT or ID{other_forms and ', '}{other_forms}"
+                f"also use a node's port, HOST:PORT or ID, {TARGET_FORMS}"
             )
         return found[0]
 

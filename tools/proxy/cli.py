@@ -22,6 +22,7 @@ from ..admin.options import (
     parse_connection_options,
 )
 from ..common.argument_parsing import Parser
+from ..common.urls import AddressError
 from .one_slot import OneSlotRewriter
 from .server import open_proxy
 
@@ -66,7 +67,7 @@ def main(arguments: Sequence[str]) -> int:
             raise UsageError(f"{options.port} is not a valid port")
         one_slot = None if options.one_slot is None else _parse_one_slot_option(options.one_slot)
         return _serve(options.port, seeds, access.with_seed_tls_hostname(seeds[0]), one_slot)
-    except UsageError as problem:
+    except (UsageError, AddressError) as problem:
         print(f"clustrio proxy: {problem}", file=sys.stderr)
         return 2
     except CannotListenError:

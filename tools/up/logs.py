@@ -16,7 +16,7 @@ from typing import Final
 
 from ..common.argument_parsing import Parser
 from ..discovery.directories import LOG_FILE, node_directories
-from ..discovery.node_names import ID_PREFIX_CHARS_MIN
+from ..discovery.node_names import ID_PREFIX_CHARS_MIN, NODE_FORMS, is_target
 from ..discovery.remote import RemoteCluster
 from ..discovery.state_files import (
     RunningCluster,
@@ -37,7 +37,7 @@ def make_parser() -> argparse.ArgumentParser:
         "chronological order. They include tracebacks from extensions.",
     )
     add = parser.add_argument
-    add("node", nargs="?", metavar="NODE", help="its number, HOST:PORT or ID; default: all")
+    add("node", nargs="?", metavar="NODE", help=f"{NODE_FORMS} (default: all)")
     add("-f", "--follow", action="store_true", help="keep printing new lines, until Ctrl-C")
     add("-n", "--lines", type=int, metavar="N", help="start with the last N lines; default: all")
     add("--name", help="cluster name; only needed if several are running")
@@ -99,6 +99,11 @@ class LogReader:
 def _node_number(state: RunningCluster, name: str) -> int:
     if name.isdecimal() and len(name) < ID_PREFIX_CHARS_MIN:
         return int(name)
+    if is_target(name):
+        from ..local.cluster import LocalCluster
+
+        with LocalCluster.attach(state.name) as cluster:
+            return cluster.node(name).number
     return RemoteCluster.find(state.name).node_number(name)
 
 

@@ -15,8 +15,9 @@ from clustrio.slots.address import Address
 from clustrio.slots.plan_fix import NodeView, unreachable_key_holders
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.admin import cli
-from clustrio.tools.admin.connection import ServerUrl, parse_url
 from clustrio.tools.admin.options import command_line_with_overrides
+from clustrio.tools.common.urls import ServerUrl, parse_url
+from clustrio.tools.discovery.node_names import is_target
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import cluster_nodes_of, myself_of
 
@@ -130,6 +131,22 @@ def test_number_does_not_select_node_whose_id_starts_with_it(
     node_id = cluster.node(3).node_id
     assert "no node matches" in operator.run("failover", seed, node_id[:5], "--dry-run").err
     operator.run("failover", seed, node_id[:6], "--dry-run").assert_exit_code()
+
+
+@pytest.mark.slow
+def test_key_names_its_primary_in_any_cluster(cluster: LocalCluster, operator: HintRunner) -> None:
+    seed = cluster.addresses[0]
+    owner = cluster.primary_of("cart:1")
+    other = next(node for node in cluster.current_primaries() if node is not owner)
+    move = ("--from", "key:cart:1", "--to", other.address, "--slots", "1", "--dry-run")
+    planned = operator.run("reshard", seed, *move).assert_exit_code()
+    assert f"{owner.address} -> {other.address}" in planned.out
+    assert "in a local cluster" in operator.run("failover", seed, "--from", "primary:1").err
+
+
+def test_host_that_is_named_like_a_role_is_an_address() -> None:
+    assert is_target("primary:1")
+    assert not is_target("primary:6379")
 
 
 @pytest.mark.slow

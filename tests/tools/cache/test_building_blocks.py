@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from clustrio import Cache
 from clustrio.tools.cache.connections import tracking
 from clustrio.tools.cache.connections.tracking import KeyWatches, LocalCopies
-from clustrio.tools.cache.connections.urls import parse_url
+from clustrio.tools.cache.connections.urls import settings_for_url
 from clustrio.tools.cache.functions import lookups
 from clustrio.tools.cache.functions.function import calls_of
 from clustrio.tools.cache.functions.keys import KeyTemplate
@@ -32,6 +32,7 @@ from clustrio.tools.cache.storage.entries import (
 from clustrio.tools.cache.storage.leases import NativeLeaseCommands, ScriptLeaseCommands
 from clustrio.tools.common import skipped_time
 from clustrio.tools.common.durations import Duration, duration_to_ms
+from clustrio.tools.common.urls import ServerUrl, parse_url
 
 from .polling import identity
 
@@ -111,13 +112,22 @@ def test_key_template_rejects_object_without_string_representation() -> None:
 
 
 def test_cache_url_is_parsed_into_address_and_credentials() -> None:
-    address, login = parse_url("redis://ann:p%40ss@cache.example:7001/2")
+    address, login = settings_for_url("redis://ann:p%40ss@cache.example:7001/2")
     assert address == ("cache.example", 7001)
     assert (login.user, login.password, login.database) == ("ann", "p@ss", 2)
     assert "p@ss" not in repr(login)
     for wrong in ("", "cache.example", "http://x", "redis://x/y"):
         with pytest.raises(ValueError, match=r"redis://|database"):
-            parse_url(wrong)
+            settings_for_url(wrong)
+
+
+@pytest.mark.parametrize("scheme", ["redis", "rediss", "valkey", "valkeys", "REDIS"])
+@pytest.mark.parametrize("rest", ["host", "[::1]:7000/2", "ann:p/s@s#@host:1/", ":secret@host"])
+def test_cache_reads_a_url_as_the_commands_do(scheme: str, rest: str) -> None:
+    url = f"{scheme}://{rest}"
+    address, login = settings_for_url(url)
+    found = ServerUrl(address, login.user, login.password, login.tls is not None, login.database)
+    assert found == parse_url(url)
 
 
 # --- entries -------------------------------------------------------------------------------------

@@ -29,7 +29,7 @@ from hypothesis import example, given, strategies
 from pydantic import BaseModel
 
 from clustrio import Cache
-from clustrio.tools.cache.connections.urls import parse_url
+from clustrio.tools.cache.connections.urls import settings_for_url
 from clustrio.tools.cache.functions.function import calls_of
 
 from ...support.servers import start_clustrio
@@ -368,7 +368,7 @@ def test_cached_function_is_pickled_by_name() -> None:
 
 
 def test_cache_url_accepts_db_query_parameter() -> None:
-    assert parse_url("redis://localhost:6379?db=3")[1].database == 3
+    assert settings_for_url("redis://localhost:6379?db=3")[1].database == 3
 
 
 FORK_SCRIPT = """

@@ -52,6 +52,23 @@ def test_chaos_with_invalid_arguments_exits_with_code_2(
     assert capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    ("address", "message"),
+    [
+        ("redis://127.0.0.1:1", "no cluster answers at 127.0.0.1:1"),
+        ("redis://:secret@127.0.0.1:1", "doesn't support passwords"),
+        ("rediss://127.0.0.1:1", "doesn't support passwords, TLS"),
+    ],
+)
+def test_chaos_reads_its_address_as_other_commands_do(
+    address: str, message: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["run", "kill", "--address", address]) == 2
+    errors = capsys.readouterr().err
+    assert message in errors
+    assert "secret" not in errors
+
+
 def test_chaos_check_exits_with_code_2_for_malformed_history(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -16,9 +16,9 @@ from clustrio.tools.chaos.durability_comparison import (
     PLAN_NAME,
     TABLE_HEADER,
     comparison_rows,
-    format_aligned_table,
     mark_unreplicated_writes_unknown,
 )
+from clustrio.tools.chaos.report import align_columns
 from clustrio.tools.chaos.verdict import check_history
 
 from .histories import final_read, make_history, write_op
@@ -48,7 +48,7 @@ def test_data_loss_table_sums_rounds_and_lists_servers_that_did_not_run() -> Non
     rows = comparison_rows([*outcomes, failed])
     error = "did not run: it is not installed"
     assert rows == [TABLE_HEADER, ("one", "2 of 4", "6", "2 of 10 keys"), ("other", error)]
-    lines = format_aligned_table(rows).splitlines()
+    lines = align_columns(rows, justify=str.rjust)
     assert lines[1] == f"one    {'2 of 4':>24}  {'6':>11}  {'2 of 10 keys':>16}"
     assert lines[2] == f"other  {error}"
 

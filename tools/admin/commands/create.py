@@ -20,8 +20,9 @@ from ....slots.address import Address, is_loopback_host
 from ....slots.plan_create import CreatePlan, PlannedReplica, plan_create
 from ....slots.shape import MIN_VOTERS
 from ....slots.slotset import SlotSet
+from ...common.urls import parse_address
 from ..advice import is_durable_node
-from ..connection import Connection, close_all, parse_address
+from ..connection import Connection, close_all
 from ..diagnosis import read_durable_shards
 from ..failures import ReplyError, UsageError
 from ..joining import (

@@ -5,7 +5,7 @@
   clustrio failover 10.0.0.1:6379 --from 10.0.0.4:6379  the same, even if 10.0.0.4 is down
 
 --to and --from are safe to repeat, because they do nothing if the node already has its new role.
-NODE swaps the node's role each time.
+NODE swaps the node's role each time, and so does a name that follows the role, such as key:KEY.
 
 By default no writes are lost, because the primary pauses its clients until the replica has caught
 up. --force doesn't wait for the primary, and --takeover also skips the election.
@@ -17,7 +17,7 @@ import time
 from attrs import frozen
 
 from ....node.cluster_client.nodes import myself_line
-from ...discovery.node_names import NODE_FORMS
+from ...discovery.node_names import NODE_FORMS, is_target
 from ..diagnosis import is_in_sync
 from ..failures import AdminError, UnreachableError, UsageError, join_hint_lines
 from ..options import (
@@ -78,8 +78,9 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             if not options.address:
                 raise UsageError("use --to REPLICA, --from PRIMARY or --all-primaries")
             *options.address, options.node = options.address
-        if ":" in _node_name(options) and not is_cluster_given(options):
-            options.address = [_node_name(options)]
+        name = _node_name(options)
+        if ":" in name and not is_target(name) and not is_cluster_given(options):
+            options.address = [name]
     require_one_address(options)
     done: list[Json] = []
     with _open_cluster(options) as cluster:

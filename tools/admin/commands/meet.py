@@ -15,9 +15,10 @@ import argparse
 from attrs import evolve
 
 from ....node.cluster_client.nodes import myself_line
+from ...common.urls import parse_address
 from ...discovery.errors import LocalServerError
 from ...discovery.node_names import NODE_FORMS, addresses_by_number
-from ..connection import Connection, parse_address
+from ..connection import Connection
 from ..diagnosis import is_self_managing
 from ..failures import AdminError, UsageError
 from ..joining import (

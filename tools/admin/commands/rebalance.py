@@ -86,7 +86,9 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
     options.address = [*options.address, *args]
     options.weight = [arg for arg in options.weight if "=" in arg]
     with open_cluster(options) as cluster:
-        _parse_weights(cluster, options.weight)
+        # Once slots have moved, a name such as key:KEY would mean another node, also in a hint.
+        weights = _parse_weights(cluster, options.weight)
+        options.weight = [f"{node_id}={weight:g}" for node_id, weight in weights.items()]
         require_reachable(cluster.active_primaries, "to rebalance")
         migration_options = parse_move_options(options)
         finisher = SlotMover(cluster, migration_options, screen)

@@ -88,7 +88,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
         finished = finish_interrupted_migrations(
             cluster, finisher, screen, is_dry_run=options.dry_run
         )
-        target = cluster.find(options.to)
+        target = cluster.member_by_id(target.node_id)
         primaries = cluster.primaries_for_planning()
         if requested_slots is not None:
             moves = plan_reshard_specific_slots(primaries, target.node_id, requested_slots)

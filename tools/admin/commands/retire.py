@@ -12,7 +12,7 @@ import argparse
 import re
 from functools import partial
 
-from ...discovery.node_names import NODE_FORMS
+from ...discovery.node_names import NODE_FORMS, is_target
 from ...observe.plans import ClusterPlanReply
 from ..connection import Connection
 from ..failures import AdminError
@@ -67,7 +67,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
 
 def _node_name(seed: Connection, text: str) -> str:
     """Return the name of the node that has an address, ID or number. Other text is a name."""
-    if not re.fullmatch(r".*:\d+|[0-9a-f]+", text):
+    if not (is_target(text) or re.fullmatch(r".*:\d+|[0-9a-f]+", text)):
         return text
     read_plan(seed)
     with Cluster(seed.address, seed.connection_options) as cluster:

@@ -8,8 +8,8 @@ from attrs import evolve
 
 from ....node.platforms import detaching
 from ....slots.address import Address
-from ...common.urls import has_tls_scheme
-from ..connection import ConnectionOptions, parse_url, password_from_environment
+from ...common.urls import parse_url
+from ..connection import ConnectionOptions, password_from_environment
 from ..failures import AdminError, ClassifiedAdminError, UsageError
 from ..options import parse_connection_options, seed_address, tls_settings
 from ..screen import CommandOutput, CommandResult, format_count
@@ -71,9 +71,7 @@ def parse_source(options: argparse.Namespace) -> tuple[Address, ConnectionOption
     # --sni names the target, so verify the source against its own hostname instead.
     # With --cacert, no name would be verified unless we specify one.
     name = url.address.host if options.sni and options.cacert else None
-    tls = (
-        evolve(tls_settings(options), server_name=name) if has_tls_scheme(options.source) else None
-    )
+    tls = evolve(tls_settings(options), server_name=name) if url.uses_tls else None
     access = ConnectionOptions(user, password, tls, options.connect_timeout, password is not None)
     return url.address, access
 

@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from ....node.cluster_client.channel import Command, Reply
 from ..connections.servers import NonIdempotentCommand
-from ..connections.urls import parse_url
+from ..connections.urls import settings_for_url
 from ..errors import LOG, ServerError
 from ..functions.background_loop import BackgroundLoop
 from ..functions.keys import escape_glob
@@ -72,7 +72,7 @@ class ObjectStore:
         self._has_warned_of_bad_signature = False
         self._key_prefix = name
         for url in urls or ("",):
-            parse_url(url)
+            settings_for_url(url)
         self._cache_state = CacheState(StoreOptions({tuple(urls): 1.0}, timeout_s))
         self._loop = BackgroundLoop(self._cache_state)
 

@@ -17,7 +17,7 @@ from clustrio.tools.admin.backup_storage import MANIFEST_FILE_NAME
 from clustrio.tools.cache.storage import entries as cached_values
 from clustrio.tools.chaos import history, plan
 from clustrio.tools.cli.command_syntax import full_command_name, usage_line
-from clustrio.tools.local.cluster_access import TARGET_KINDS
+from clustrio.tools.discovery.node_names import TARGET_KINDS
 
 from . import Entry
 

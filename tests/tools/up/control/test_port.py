@@ -16,12 +16,15 @@ import pytest
 
 from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.__main__ import main as clustrio
+from clustrio.tools.admin import cli as admin_cli
 from clustrio.tools.chaos.fault_runner import FaultRunner, Undo
 from clustrio.tools.chaos.history import History
 from clustrio.tools.chaos.plan import plan_from_dict
 from clustrio.tools.chaos.recorder import HistoryRecorder
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.discovery import node_names
 from clustrio.tools.discovery.remote import RemoteCluster
+from clustrio.tools.discovery.state_files import RunningCluster
 from clustrio.tools.local.attached import control_of
 from clustrio.tools.local.cluster import (
     LocalCluster,
@@ -32,6 +35,7 @@ from clustrio.tools.local.cluster import (
 from clustrio.tools.local.errors import LocalServerError, NodeDownError
 from clustrio.tools.local.faults import Fault
 from clustrio.tools.local.internal_options import InternalOptions
+from clustrio.tools.up import logs
 from clustrio.tools.up.control import cli
 from clustrio.tools.up.control.port import open_control_port
 
@@ -410,6 +414,22 @@ def test_shell_waits_for_replicas_before_it_kills_the_primary_of_a_key(
         primary.call("SET", "user:1", "Ada")
         assert cli.main(["kill", "key:user:1", "--wait-for-replicas", "--name=lagging"]) == 0
         assert (primary.is_running, replica.call("DBSIZE")) == (False, 1)
+
+
+@pytest.mark.parametrize("target", ["key:ann@example.com:1", "primary:2", "replica:3", "node:2"])
+def test_admin_commands_and_logs_find_the_same_node_as_faults(
+    local: LocalCluster, target: str, state: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    ports = [node.port for node in local]
+    running = RunningCluster("tested", os.getpid(), str(state), ports, local.primaries)
+    expected = local.node(target)
+    assert logs._node_number(running, target) == expected.number
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node_names, "running_clusters", lambda: [running])
+        patch.setenv("REDIS_URL", local.url)
+        assert admin_cli.main(["failover", target, "--dry-run"]) == 0
+    replica, primary = capsys.readouterr().out.strip().split(" takes over from ")
+    assert expected.address == (primary if expected.role == "primary" else replica)
 
 
 @pytest.mark.parametrize("target", ["keys:a", "key:", "primary:one", "primary", "7"])
