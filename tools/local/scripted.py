@@ -43,6 +43,8 @@ def scripted_error_message(kind: str, slot: int | None, address: str) -> str:
         return f"{kind} {slot or 0} {address}"
     if kind in _ERROR_MESSAGES:
         return _ERROR_MESSAGES[kind]
+    if "\r" in kind or "\n" in kind:
+        raise LocalServerError(f"the reply {kind!r} must be a single line: remove the line breaks")
     if kind.isupper() and " " not in kind:
         # Imported lazily, to avoid loading argparse when a server starts.
         from ..common.argument_parsing import did_you_mean
@@ -74,6 +76,17 @@ class ScriptedReply:
     #: The directory that all copies share, which also identifies the rule.
     directory: str
     recorded_commands: list[str] = Factory(list)
+
+    @property
+    def selecting_error_code(self) -> str | None:
+        """The code of the error, unless the rule names a command.
+
+        A server only rejects some commands with OOM or READONLY. If a GET could use up such a rule,
+        code that tolerates failed reads would pass its test without ever seeing a failed write.
+        """
+        if self.error_text is None or self.command is not None:
+            return None
+        return self.error_text.partition(" ")[0]
 
     def matches(self, command: str, keys: Sequence[bytes]) -> bool:
         """Return whether this rule applies to a request."""
@@ -116,11 +129,13 @@ class ScriptedReply:
             return
         arrived = sorted(printable(bytes.fromhex(each.stem)) for each in directory.iterdir())
         wanted = display_name(self.command) if self.command else "command"
+        if self.selecting_error_code in ("OOM", "READONLY"):
+            wanted = f"write that can fail with {self.selecting_error_code}"
         if self.key is not None:
             wanted += f" for the key '{printable(self.key.encode('latin-1'))}'"
         elif self.slot is not None:
             wanted += f" for slot {self.slot}"
-        elif self.command is None:
+        elif wanted == "command":
             wanted += " with a key"
         method, verb = (
             ("lose_reply", "succeeded") if self.error_text is None else ("inject_error", "arrived")
@@ -148,12 +163,28 @@ class Call(NamedTuple):
     name: str
     args: list[bytes]
     keys: list[bytes]
+    #: Whether a replica may reject the command.
+    may_write: bool = False
+    #: Whether a server that has reached `maxmemory` may reject it. Deletions always work.
+    may_need_memory: bool = False
 
     @classmethod
     def from_request(cls, command: Command, args: list[bytes]) -> Call:
         """Copy a request's arguments, and find its keys."""
+        # Imported lazily, because a test of another server doesn't need the commands.
+        from ...node.dispatch.registry import Flag, Trait
+
         keys = command.key_finder(args) if command.key_finder else ()
-        return cls(command.full_name, list(args), list(keys))
+        # Only running a script would show what it does, unless it is called with EVAL_RO.
+        is_script = Trait.RUNS_NESTED_COMMANDS in command.traits
+        is_writable_script = is_script and Flag.MAY_REPLICATE in command.flags
+        return cls(
+            command.full_name,
+            list(args),
+            list(keys),
+            may_write=is_writable_script or command.is_write,
+            may_need_memory=is_writable_script or Flag.DENYOOM in command.flags,
+        )
 
 
 class MatchableRequest:
@@ -167,6 +198,10 @@ class MatchableRequest:
 
     def matches(self, rule: ScriptedReply) -> bool:
         """Return whether a rule applies to the request, or to a command in its transaction."""
+        if rule.selecting_error_code == "OOM" and not any(c.may_need_memory for c in self.calls):
+            return False
+        if rule.selecting_error_code == "READONLY" and not any(c.may_write for c in self.calls):
+            return False
         return rule.matches(self.name, self.keys) or any(
             rule.matches(call.name, call.keys) for call in self.calls
         )

@@ -253,3 +253,34 @@ def test_error_without_a_key_answers_the_next_request_on_any_node(target: Target
         with pytest.raises(CallError, match="OOM command not allowed when used memory"):
             send(target, "SET b 1", key="b")
         assert send(target, "SET a 1") == b"OK"
+
+
+#: Neither a replica nor a full server rejects these requests.
+READS = ["GET a", "PFCOUNT a", "SPUBLISH a 1", "EVAL_RO return 1 a", "MULTI", "GET a", "EXEC"]
+
+
+@pytest.mark.parametrize(
+    ("reply", "spared", "rejected"),
+    [
+        ("OOM", ["DEL a", "EXPIRE a 9"], "SET a 1"),
+        ("OOM no memory", [], "EVAL redis.call('SET',KEYS[1],1) 1 a"),
+        ("READONLY", [], "DEL a"),
+        ("READONLY", [], "EVAL redis.call('DEL',KEYS[1]) 1 a"),
+    ],
+)
+@pytest.mark.parametrize("key", [None, "a"])
+def test_oom_and_readonly_only_hit_commands_that_redis_would_reject(
+    target: Target, reply: str, spared: list[str], rejected: str, key: str | None
+) -> None:
+    with target.inject_error(reply, key=key):
+        send(target, *READS, *spared)
+        with pytest.raises(CallError, match=reply):
+            send(target, rejected)
+
+
+def test_oom_only_hits_a_read_that_is_named(target: Target) -> None:
+    message = r"no write that can fail with OOM arrived.*GET a"
+    with pytest.raises(LocalServerError, match=message), target.inject_error("OOM"):
+        send(target, "GET a")
+    with target.inject_error("OOM", command="GET"), pytest.raises(CallError, match="OOM"):
+        send(target, "GET a")
