@@ -322,10 +322,10 @@ def test_ioredis_loses_no_acknowledged_writes_in_durable_shard_failover(node_mod
         script.expect("DONE")
 
 
-def read_example(page: Path, language: str) -> str:
-    found = re.search(rf"^```{language}\n(.*?)^```", page.read_text("utf-8"), re.M | re.S)
-    assert found is not None
-    return found[1]
+def read_example(page: Path, language: str, index: int = 0) -> str:
+    text = page.read_text("utf-8")
+    examples: list[str] = re.findall(rf"^```{language}\n(.*?)^```", text, re.M | re.S)
+    return examples[index]
 
 
 def run_example(language: str, program: str, port: int, directory: Path) -> bytes:
@@ -341,9 +341,15 @@ def test_ioredis_example_in_the_guide_reads_its_key(
     assert run_example("javascript", "node", flushed_nodes[0].port, node_modules) == b"hello\n"
 
 
-def test_node_test_example_survives_its_faults_under_clustrio_run(node_modules: Path) -> None:
+@pytest.mark.parametrize("client", ["ioredis", "node-redis"])
+def test_node_test_example_survives_its_faults_under_clustrio_run(
+    node_modules: Path, client: str
+) -> None:
     example = read_example(TESTING_GUIDE, "javascript")
     assert len(example.splitlines()) <= 30
+    if client == "node-redis":
+        start, end = example.index("const Redis"), example.index('\ntest("')
+        example = example[:start] + read_example(TESTING_GUIDE, "javascript", 1) + example[end:]
     (node_modules / "failover.test.js").write_text(example)
     node = ("node", "--test", "--test-concurrency=1", "--test-reporter=tap")
     done = subprocess.run(
