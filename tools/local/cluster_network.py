@@ -1,4 +1,4 @@
-"""The network of a `LocalCluster`: turns the sides of a fault into links, and has them cut.
+"""The network of a `LocalCluster`: turns the sides of a fault into links.
 
 A *side* is a node, an iterable of nodes, or "clients". An *endpoint* is the index of a node, or
 `CLIENTS_ENDPOINT_INDEX`. A link is a pair of endpoints, and only carries one direction.
@@ -12,12 +12,13 @@ from .cluster_access import NodeLike, PartitionSide
 from .cluster_lifecycle import Supervisor
 from .errors import LocalServerError
 from .faults import Fault
-from .links import CLIENTS_ENDPOINT_INDEX, EndpointPair, LinkDelay, LinkFaults
+from .links import CLIENTS_ENDPOINT_INDEX, EndpointPair
 from .node import Node
 from .relay import Relay
 
 #: Represents all clients as one side of a network fault.
 CLIENTS_PARTITION_SIDE: Final = "clients"
+_USE_RELAY_HINT: Final = "start the cluster with 'clustrio up --network-faults'"
 
 
 class Network:
@@ -30,6 +31,9 @@ class Network:
     @property
     def relay(self) -> Relay:
         """The proxy between the nodes. Raises LocalServerError if there is none."""
+        return self._require_relay()
+
+    def _require_relay(self) -> Relay:
         if self._supervisor.relay is None:
             raise LocalServerError(
                 "network faults require a running cluster with its relay enabled"
@@ -37,78 +41,47 @@ class Network:
         return self._supervisor.relay
 
     @property
-    def relays_clients(self) -> bool:
-        """Whether clients and replicas connect through the relay."""
-        return self._supervisor.internal_options.relays_clients
-
-    # --- sides and links --------------------------------------------------------------------------
-
-    @property
     def all_endpoints(self) -> PartitionSide:
-        """The side that consists of all endpoints whose links support fault injection."""
-        nodes = self._supervisor.nodes
-        return [*nodes, CLIENTS_PARTITION_SIDE] if self.relays_clients else nodes
+        """The side that consists of all nodes and the clients."""
+        return [*self._supervisor.nodes, CLIENTS_PARTITION_SIDE]
 
-    def _endpoints_on_side(self, side: PartitionSide) -> set[int]:
+    def endpoints_on_side(self, side: PartitionSide) -> set[int]:
         if side == CLIENTS_PARTITION_SIDE:
-            if not self.relays_clients:
-                raise LocalServerError(
-                    "cannot inject faults into client connections: they bypass the relay"
-                )
             return {CLIENTS_ENDPOINT_INDEX}
         if isinstance(side, Node | int | str | Fault):
             return {self._find_node(side).index}
-        return {index for each in side for index in self._endpoints_on_side(each)}
+        return {index for each in side for index in self.endpoints_on_side(each)}
 
-    def nodes_on_side(self, side: PartitionSide | None) -> list[Node]:
-        """Return the nodes of a side, or all nodes for None."""
-        nodes = self._supervisor.nodes
-        endpoints = self._endpoints_on_side(nodes if side is None else side)
-        return [node for node in nodes if node.index in endpoints]
+    def nodes_among(self, endpoints: set[int]) -> list[Node]:
+        return [node for node in self._supervisor.nodes if node.index in endpoints]
 
-    def links_between(
-        self, a: PartitionSide, b: PartitionSide, *, one_way: bool = False
-    ) -> set[EndpointPair]:
-        """Return the links between two sides. With `one_way`, only those from `a` to `b`."""
-        pairs = {
-            (x, y) for x in self._endpoints_on_side(a) for y in self._endpoints_on_side(b) if x != y
-        }
-        return pairs if one_way else pairs | {(y, x) for x, y in pairs}
-
-    def check_links(self, a: PartitionSide, b: PartitionSide) -> None:
-        """Raise LocalServerError unless a fault would affect all traffic between two sides."""
-        pairs = self.links_between(a, b)
-        if not pairs:
+    def check_links(self, links: frozenset[EndpointPair]) -> None:
+        """Raise LocalServerError unless a fault would affect all traffic on some links."""
+        self._require_relay()
+        if not links:
             raise LocalServerError(
                 "the fault would do nothing, because there is no link between its two sides: "
                 'choose other nodes, or "clients"'
             )
-        if not self.relays_clients:
-            # The caller has chosen a cluster in which only the cluster bus can be cut.
-            return
+        relays_clients = self._supervisor.internal_options.relays_clients
         for node in self._supervisor.nodes:
-            peers = {y for x, y in pairs if x == node.index}
-            if peers - {CLIENTS_ENDPOINT_INDEX}:
-                reject_bypasses(node, REPLICA_BYPASSES)
+            peers = {end for pair in links if node.index in pair for end in pair} - {node.index}
             if CLIENTS_ENDPOINT_INDEX in peers:
+                if not relays_clients:
+                    raise LocalServerError(
+                        f"this fault affects clients, but they bypass the relay: {_USE_RELAY_HINT}"
+                    )
                 reject_bypasses(node, CLIENT_BYPASSES)
+            if peers - {CLIENTS_ENDPOINT_INDEX}:
+                # Only a Clustrio replica can connect to another port than its primary announces.
+                if not (relays_clients or node.is_clustrio):
+                    raise LocalServerError(
+                        f"node {node.number} isn't a Clustrio node, so its replication bypasses "
+                        f"the relay: {_USE_RELAY_HINT}"
+                    )
+                reject_bypasses(node, REPLICA_BYPASSES)
 
-    # --- faults -----------------------------------------------------------------------------------
-
-    def cut_links(
-        self, a: PartitionSide, b: PartitionSide, *, one_way: bool = False
-    ) -> Callable[[], None]:
-        """Partition two sides from each other, and return the function that undoes this."""
-        pairs = self.links_between(a, b, one_way=one_way)
-        one = self._endpoints_on_side(a)
-        other = self._endpoints_on_side(b)
-        self._supervisor.history.record_change(
-            f"{_describe_endpoints(one)} was cut off from {_describe_endpoints(other)}"
-        )
-        isolated_index = None if one_way else self._find_isolated_node(one, other)
-        return self._add_link_fault(pairs, delay=None, isolated_index=isolated_index)
-
-    def _find_isolated_node(self, one: set[int], other: set[int]) -> int | None:
+    def find_isolated_node(self, one: set[int], other: set[int]) -> int | None:
         """Return the index of the node that a partition cuts off from all other nodes, if any."""
         all_nodes = {node.index for node in self._supervisor.nodes}
         if all_nodes <= one | other:
@@ -117,35 +90,8 @@ class Network:
                     return min(side)
         return None
 
-    def delay_links(self, pairs: set[EndpointPair], delay: LinkDelay) -> Callable[[], None]:
-        """Slow down some links, and return the function that undoes this."""
-        return self._add_link_fault(pairs, delay=delay, isolated_index=None)
 
-    def _add_link_fault(
-        self, pairs: set[EndpointPair], *, delay: LinkDelay | None, isolated_index: int | None
-    ) -> Callable[[], None]:
-        undo = self.relay.update_link_faults(lambda rules: rules.add(pairs, delay, isolated_index))
-        return lambda: self.relay.update_link_faults(lambda rules: undo())
-
-    def restore_links(self, a: PartitionSide | None = None, b: PartitionSide | None = None) -> None:
-        """Remove the network faults between `a` and `b`.
-
-        If `b` is omitted, restore all links of `a`. If both are omitted, restore all links.
-        """
-        if self._supervisor.relay is None:
-            return
-        if b is None:
-            self.relay.stop_refusing(
-                self._endpoints_on_side(self.all_endpoints if a is None else a)
-            )
-        if a is None:
-            self.relay.update_link_faults(LinkFaults.heal_all)
-            return
-        pairs = self.links_between(a, self.all_endpoints if b is None else b)
-        self.relay.update_link_faults(lambda rules: rules.heal(cuts=pairs, slow=pairs))
-
-
-def _describe_endpoints(endpoints: set[int]) -> str:
+def describe_endpoints(endpoints: set[int]) -> str:
     return ", ".join(
         "clients" if index == CLIENTS_ENDPOINT_INDEX else f"node {index + 1}"
         for index in sorted(endpoints)

@@ -47,9 +47,7 @@ FAULT_KINDS: Final[Mapping[str, FaultKind]] = {
     "pause": FaultKind("freeze a node (SIGSTOP)"),
     "throttle": FaultKind(
         "slow down a node by freezing it repeatedly",
-        dict.fromkeys(
-            (SERVER, CLUSTER, PLANS), "Use `slow`. Only `clustrio up` can run without the relay."
-        ),
+        dict.fromkeys((SERVER, PLANS), "Use `slow`, which is always available there."),
         {"ms": 200},
     ),
     "disconnect": FaultKind("close and refuse a node's connections, or those of all clients"),

@@ -13,7 +13,8 @@ class InternalOptions:
 
     #: Route traffic through the relay, which is required for injecting network faults.
     uses_relay: bool = True
-    #: Let clients bypass the relay, so that network faults only affect links between nodes.
+    #: Let clients bypass the relay, so that network faults only affect links between nodes. This
+    #: requires the mode "processes".
     clients_bypass_relay: bool = False
     #: Make the nodes report their gossip decisions (see `observe/reports.py`).
     reports_gossip_events: bool = False

@@ -12,7 +12,7 @@ import socket
 from typing import Any, Final
 from weakref import WeakSet
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from ...node.platforms import forking, reservations
 from .errors import LocalServerError, PortInUseError
@@ -34,11 +34,21 @@ class Ports:
     bus_port: int
     announced_port: int
     announced_bus_port: int
+    #: If clients connect directly, this is the relay's port for the node's replicas.
+    replication_port: int | None = None
 
     @property
     def is_relayed(self) -> bool:
         """Whether other nodes connect via the relay. Clients may still connect directly."""
         return self.bus_port != self.announced_bus_port
+
+    @property
+    def relay_routes(self) -> dict[int, int]:
+        """The relay's ports for this node, each with the node's port that it forwards to."""
+        return {
+            self.replication_port or self.announced_port: self.port,
+            self.announced_bus_port: self.bus_port,
+        }
 
 
 class ReservedPort:
@@ -118,8 +128,9 @@ class ReservedClusterPorts:
         """Reserve ports for another node."""
         announced = self._reserve(wanted)
         port = self._reserve() if self._uses_relay else announced
-        client_port = announced if self._clients_bypass_relay else port
-        ports = Ports(client_port, port + BUS_PORT_OFFSET, announced, announced + BUS_PORT_OFFSET)
+        ports = Ports(port, port + BUS_PORT_OFFSET, announced, announced + BUS_PORT_OFFSET)
+        if self._uses_relay and self._clients_bypass_relay:
+            ports = evolve(ports, port=announced, replication_port=port)
         self.node_ports.append(ports)
         return ports
 

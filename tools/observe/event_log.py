@@ -191,10 +191,6 @@ class EventLog:
         """Record that a manual failover was requested."""
         return [make_event(t, "ordered", n=number, place=self._cluster.nodes[number].replica_of)]
 
-    def record_scripted_reply(self, t: float, key: str, reply: str, times: int) -> list[Event]:
-        """Record that a scripted reply was set up for a key."""
-        return [make_event(t, "scripted", key=key, reply=reply, times=times)]
-
     def record_test_requests_toggled(self, t: float, *, is_on: bool) -> list[Event]:
         """Record that test requests were turned on or off."""
         self.is_sending_test_requests = is_on

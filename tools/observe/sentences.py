@@ -75,7 +75,6 @@ _FORMATTERS: Final[Mapping[str, Callable[[Event], str]]] = {
     "joined": _template_formatter("node {n} has joined at {addr}"),
     "moving": _template_formatter("{total} slots are about to move from node {from} to node {to}"),
     "ordered": _template_formatter("node {n} was asked to take over"),
-    "scripted": _template_formatter("the next {times} replies for the key {key} will be {reply}"),
     "trouble": _template_formatter("{text}"),
     "ready": _template_formatter("node {n} is in sync again"),
     "suspected": _describe_suspicion,

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from attrs import Factory, define
 
 from clustrio.tools.chaos import fault_runner
 from clustrio.tools.chaos.fault_runner import FaultRunner, Undo
@@ -18,24 +17,11 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.cluster_access import NodeLike
 from clustrio.tools.local.engine import ProcessState
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.links import CLIENTS_ENDPOINT_INDEX, LinkFaults
+from clustrio.tools.local.links import CLIENTS_ENDPOINT_INDEX, NetworkState
 from clustrio.tools.local.node import Node, NodeInternals, internals_of
 
 from ...support.node_plans import make_node_plans
 from ...support.waiting import GENEROUS_TIMEOUT_S, wait_for
-
-
-@define
-class FakeRelay:
-    """A fake relay that only stores the link fault rules."""
-
-    rules: LinkFaults = Factory(lambda: LinkFaults(1))
-
-    def update_link_faults(self, change: Callable[[LinkFaults], object]) -> object:
-        return change(self.rules)
-
-    def stop_refusing(self, indexes: set[int]) -> None:
-        """Do nothing, because these tests don't refuse connections."""
 
 
 class FakeNode(Node):
@@ -67,7 +53,7 @@ class FakeCluster(LocalCluster):
 
     def __init__(self) -> None:
         super().__init__()
-        resources: Any = SimpleNamespace(relay=FakeRelay())
+        resources: Any = SimpleNamespace(relay=SimpleNamespace(apply=lambda network: None))
         self._supervisor.resources = resources
         self._supervisor.nodes = [FakeNode(index, self) for index in range(6)]
         vars(self._supervisor).update(
@@ -93,8 +79,8 @@ class FakeCluster(LocalCluster):
         return fake_node
 
     @property
-    def rules(self) -> LinkFaults:
-        return self._network.relay.rules
+    def rules(self) -> NetworkState:
+        return self._faults.network
 
     def disconnected_peers(self, node: int) -> set[int]:
         """Return the peers whose links to this node are cut in both directions."""

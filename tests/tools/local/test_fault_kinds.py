@@ -58,7 +58,7 @@ def test_attached_cluster_has_the_methods_and_parameters_of_a_local_cluster() ->
     local = public_methods(LocalCluster)
     attached = public_methods(AttachedCluster)
     assert local.keys() - attached.keys() == ONLY_FOR_OWNER
-    for name in local.keys() - ONLY_FOR_OWNER - {"restart", "wipe"}:
+    for name in local.keys() - ONLY_FOR_OWNER - {"restart"}:
         assert [*local[name].parameters] == [*attached[name].parameters], name
 
 

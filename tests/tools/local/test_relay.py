@@ -1,8 +1,10 @@
 """Tests for the relay's link faults: delays, packet loss, partitions and healing."""
 
+import random
 import socket
 import struct
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,7 +13,7 @@ from clustrio.tools.local.links import (
     CLIENTS_ENDPOINT_INDEX,
     RETRANSMISSION_MS,
     LinkDelay,
-    LinkFaults,
+    NetworkState,
 )
 from clustrio.tools.local.ports import ReservedClusterPorts, listen
 from clustrio.tools.local.relay import Relay
@@ -19,20 +21,10 @@ from clustrio.tools.local.shape import plan_nodes
 
 from ...support.waiting import wait_for
 
-LINK = (0, 1)
-REVERSE_LINK = (1, 0)
 
-
-def sample_delays_ms(slowness: LinkDelay, seed: int = 1, count: int = 400) -> list[float]:
-    rules = LinkFaults(seed)
-    rules.delay_by_link[LINK] = slowness
-    return [rules.delay_s(LINK) * 1000 for _ in range(count)]
-
-
-def test_relay_does_not_delay_link_without_fault() -> None:
-    rules = LinkFaults(1)
-    rules.delay_by_link[LINK] = LinkDelay(50, 10, 0.5)
-    assert rules.delay_s(REVERSE_LINK) == 0.0
+def sample_delays_ms(slowness: LinkDelay) -> list[float]:
+    rng = random.Random(1)
+    return [slowness.sample_s(rng) * 1000 for _ in range(400)]
 
 
 def test_relay_delay_is_fixed_latency_plus_random_jitter() -> None:
@@ -51,18 +43,15 @@ def test_relay_simulates_packet_loss_as_retransmission_delay(share: float) -> No
     assert abs(lost - share) < 0.1
 
 
-def test_relay_delays_are_reproducible_with_same_seed() -> None:
-    slowness = LinkDelay(5, 40, 0.3)
-    assert sample_delays_ms(slowness, 7) == sample_delays_ms(slowness, 7)
-    assert sample_delays_ms(slowness, 7) != sample_delays_ms(slowness, 8)
+def test_relay_only_delays_slow_links_and_repeats_its_delays_for_the_same_seed() -> None:
+    def delays_s(relay: Relay) -> list[float]:
+        relay.apply(NetworkState())
+        relay.apply(NetworkState(delay_by_link={(0, 1): LinkDelay(5, 40, 0.3)}))
+        assert relay.delay_s((1, 0)) == 0.0
+        return [relay.delay_s((0, 1)) for _ in range(10)]
 
-
-def test_heal_all_removes_every_link_fault() -> None:
-    rules = LinkFaults(1)
-    rules.cut_links.add(LINK)
-    rules.delay_by_link[REVERSE_LINK] = LinkDelay(5, 0, 0)
-    rules.heal_all()
-    assert (rules.cut_links, rules.delay_by_link) == (set(), {})
+    with closing(Relay((), seed=7)) as relay, closing(Relay((), seed=8)) as other:
+        assert delays_s(relay) == delays_s(relay) != delays_s(other)
 
 
 # ---- real connections ----------------------------------------------------------------------------
@@ -88,7 +77,7 @@ def test_relay_never_forwards_connection_closed_during_partition(
     server: tuple[Relay, socket.socket, int],
 ) -> None:
     relay, node, port = server
-    relay.update_link_faults(lambda rules: rules.cut_links.add((CLIENTS_ENDPOINT_INDEX, 0)))
+    relay.apply(NetworkState(cut_links={(CLIENTS_ENDPOINT_INDEX, 0)}))
     idle = relay_task_count(relay)
     for is_reset in (False, True):
         with socket.create_connection(("127.0.0.1", port), 60) as caller:
@@ -101,7 +90,7 @@ def test_relay_never_forwards_connection_closed_during_partition(
         caller.sendall(b"I have ")
         caller.sendall(b"patience")
         wait_for(lambda: relay_task_count(relay) > idle)
-        relay.update_link_faults(LinkFaults.heal_all)
+        relay.apply(NetworkState())
         accepted, _ = node.accept()
         with accepted:
             accepted.settimeout(60)
@@ -112,4 +101,4 @@ def test_relay_never_forwards_connection_closed_during_partition(
 
 
 def relay_task_count(relay: Relay) -> int:
-    return relay.update_link_faults(lambda _: len(relay._nursery.child_tasks))
+    return relay._call_in_relay_thread(lambda: len(relay._nursery.child_tasks))

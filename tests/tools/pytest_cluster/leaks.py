@@ -101,7 +101,8 @@ def _observe(servers: Any, *, shares_data: bool) -> list[object]:
     if isinstance(servers, Server):
         assert not servers._has_full_disk
     elif isinstance(servers, LocalCluster):
-        assert not supervisor_of(servers).full_disk_node_indexes
+        faults = supervisor_of(servers).faults
+        assert not any(faults.find(node.index, "fill_disk", "throttle") for node in servers)
     return state
 
 

@@ -25,6 +25,7 @@ from ...observe.event_log import Event, EventLog
 from ...observe.plans import ClusterPlanReply, parse_plan
 from ...observe.poller import Poller
 from ...observe.reports import EventReport, ReportSocket
+from .fault_events import FaultEvents
 from .losses import count_lost_writes
 from .prober import Prober
 from .stream import EventStream
@@ -50,15 +51,11 @@ _SAMPLED_HEARTBEATS_MAX: Final = 20
 class ClusterObserver:
     """A cluster monitor whose tasks all run in a single trio event loop."""
 
-    def __init__(
-        self,
-        cluster: LocalCluster,
-        event_log: EventLog,
-        started_s: float,
-        observe_faults: Callable[[EventLog, float], list[Event]],
-    ) -> None:
+    def __init__(self, cluster: LocalCluster, event_log: EventLog, started_s: float) -> None:
         """`started_s` is the start time of the event log, on the monotonic clock."""
-        self._observe_faults = observe_faults
+        supervisor = supervisor_of(cluster)
+        self._report_socket = supervisor.reports
+        self._fault_events = FaultEvents(supervisor.faults, event_log)
         self._membership_report_event = trio.Event()
         self._polling_scope = trio.CancelScope()
         self._may_poll = trio.Event()
@@ -110,7 +107,7 @@ class ClusterObserver:
             for node in self._cluster.nodes
             if not node.is_clustrio
         ]
-        if supervisor_of(self._cluster).settings.is_self_managed:
+        if self._event_log.cluster_plan is not None:
             tasks.append(partial(self._poll_plan, provision_nodes))
         else:
             tasks.append(self._poll_membership)
@@ -134,7 +131,7 @@ class ClusterObserver:
     # --- reports ----------------------------------------------------------------------------
 
     async def _receive_reports(self) -> None:
-        reports = supervisor_of(self._cluster).reports
+        reports = self._report_socket
         if reports is None:
             return
         # Use a duplicate, because the cluster closes the original socket.
@@ -162,7 +159,7 @@ class ClusterObserver:
         """Add reports to the event log once no earlier report can still arrive."""
         self._buffered_reports.sort(key=lambda report: report.timestamp_ms)
         # An exit must precede the reports that it has caused.
-        self._log_faults(self._buffered_reports[0].timestamp_ms - self._started_s * 1000)
+        self.log_faults(self._buffered_reports[0].timestamp_ms - self._started_s * 1000)
         settled_ms = (clocks.monotonic() - _REORDER_BUFFER_S) * 1000
         while self._buffered_reports and self._buffered_reports[0].timestamp_ms <= settled_ms:
             self._log_node_report(self._buffered_reports.pop(0))
@@ -180,16 +177,21 @@ class ClusterObserver:
 
     # --- polling nodes ----------------------------------------------------------------------------
 
-    def _log_faults(self, t: float) -> None:
-        if events := self._observe_faults(self._event_log, t):
-            self.event_stream.add(events)
+    def log_faults(self, t: float | None = None) -> int:
+        """Log the faults that have begun or ended, and return the last sequence number."""
+        # The nodes that a reset restarts aren't faulty.
+        if self._may_poll.is_set():
+            t = self.now_ms() if t is None else t
+            if events := self._fault_events.record_changes(self._cluster.nodes, t):
+                self.event_stream.add(events)
+        return self.event_stream.last_sequence_number
 
     async def _poll_processes(self) -> None:
         """Notice SIGSTOP and SIGCONT, and exits that no other node reports."""
         while True:
             await trio.sleep(_NODE_POLL_PERIOD_S)
             if not self._buffered_reports:
-                self._log_faults(self.now_ms())
+                self.log_faults()
 
     async def _poll_membership(self) -> None:
         """Notice nodes that were removed from the cluster, or have been added again."""
@@ -294,10 +296,7 @@ class ClusterObserver:
             if not self._event_log.isolated_primary_successor_pairs:
                 await self.event_stream.wait_for_event_after(self.event_stream.last_sequence_number)
             for number, successor in self._event_log.isolated_primary_successor_pairs:
-                # PSYNC is disabled on this node (see `without_relay.py`), but `count_lost_writes`
-                # needs it. Enabling it is safe because the node has no replicas now.
-                may_read = ("ACL", "SETUSER", "default", "+psync")
-                old = await self._query_text(number, ("INFO", "replication"), may_read)
+                old = await self._query_text(number, ("INFO", "replication"))
                 new = await self._query_text(successor, ("INFO", "replication"))
                 if not (old and new):
                     continue

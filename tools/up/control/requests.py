@@ -14,30 +14,19 @@ from attrs import field, frozen
 from ....node.http.conversation import HttpError, Request, encode_headers
 from ....slots.slotset import SlotSet
 from ...common.web import DATA_VIEW_URL_PREFIX, AccessGuard, json_body
-from ...local.fault_kinds import ATTACHED, FAULT_KINDS, faults_of
+from ...local.fault_kinds import ATTACHED, faults_of
 
-#: The actions on one node, whose effect the live page shows.
-NODE_ACTIONS: Final = (
-    "kill",
-    "stop",
-    "pause",
-    "isolate",
-    "throttle",
-    "heal",
-    "restart",
-    "wipe",
-    "failover",
-)
-#: The methods of `LocalCluster` that clients can call.
+#: `POST /nodes/3/kill` is short for `POST /call/kill` with `{"node": 3}`.
+_NODE_METHODS: Final = ("kill", "stop", "pause", "isolate", "throttle", "heal", "restart", "wipe")
+#: The methods of `LocalCluster` that clients can call. An attached cluster changes roles and slots
+#: by itself.
 _CALLABLE_METHODS: Final = (
-    *(name for name in faults_of(ATTACHED) if name not in (*NODE_ACTIONS, "migrate")),
-    "isolate",
+    *(name for name in faults_of(ATTACHED) if name not in ("failover", "migrate")),
     "heal",
+    "resume",
     "free_disk",
     "clear_injected_errors",
 )
-DEFAULT_FREEZE_MS: Final = int(FAULT_KINDS["throttle"].settings["ms"])
-_FREEZE_MS_MAX: Final = 60_000
 _NODE_ACTION_PATH_PATTERN: Final = re.compile(r"/nodes/(\d{1,5})/([a-z]+)")
 _FAULT_PATH_PATTERN: Final = re.compile(r"/faults/(\d{1,9})/(undo|check)")
 
@@ -46,12 +35,10 @@ _FAULT_PATH_PATTERN: Final = re.compile(r"/faults/(\d{1,9})/(undo|check)")
 
 
 @frozen
-class NodeAction:
-    """Apply an action to a node."""
+class Failover:
+    """Promote a replica, or one of a primary's replicas, without waiting for the result."""
 
     node_number: int
-    kind: str
-    freeze_ms: int = DEFAULT_FREEZE_MS
 
 
 @frozen
@@ -103,16 +90,6 @@ class Reset:
 
 
 @frozen
-class InjectReply:
-    """Inject a reply for the next requests that access a key."""
-
-    key: str
-    reply: str
-    repeat_count: int = 1
-    command: str | None = None
-
-
-@frozen
 class SetContinuousProbing:
     """Choose whether probe requests are sent continuously or only during activity."""
 
@@ -151,7 +128,7 @@ class DataViewRequest:
     body: Mapping[str, object]
 
 
-Action = NodeAction | MoveSlots | AddNode | SetShape | Reset | InjectReply | SetContinuousProbing
+Action = Failover | MoveSlots | AddNode | SetShape | Reset | SetContinuousProbing
 ControlRequest = (
     Action
     | CallMethod
@@ -195,7 +172,7 @@ def _parse_events_query(query: str) -> StreamEvents:
 
 def _parse_action(path: str, body: Mapping[str, object]) -> Action | CallMethod | EndFault:
     if path.startswith("/call/") and (name := path.removeprefix("/call/")) in _CALLABLE_METHODS:
-        return CallMethod(name, body)
+        return _parse_call(name, body)
     if found := _FAULT_PATH_PATTERN.fullmatch(path):
         _reject_unknown_fields(body)
         return EndFault(int(found[1]), checks_fired=found[2] == "check")
@@ -223,43 +200,30 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action | CallMethod 
     if path == "/reset":
         _reject_unknown_fields(body)
         return Reset()
-    if path == "/inject-error":
-        return _parse_inject_reply(body)
     if path == "/requests":
         _reject_unknown_fields(body, "on")
         if not isinstance(body.get("on"), bool):
             raise HttpError(400, "'on' must be true or false", 'for example {"on": true}')
         return SetContinuousProbing(body["on"] is True)
     found = _NODE_ACTION_PATH_PATTERN.fullmatch(path)
-    if found is None or found[2] not in NODE_ACTIONS:
-        known = ", ".join(NODE_ACTIONS)
-        others = "/call/METHOD, /nodes, /slots/move, /shape, /reset, /inject-error or /requests"
-        hint = f"POST to /nodes/N/VERB ({known}), {others}"
+    verbs = (*_NODE_METHODS, "failover")
+    if found is None or found[2] not in verbs:
+        others = "/call/METHOD, /nodes, /slots/move, /shape, /reset or /requests"
+        hint = f"POST to /nodes/N/VERB ({', '.join(verbs)}), {others}"
         raise HttpError(404, f"unknown path {path[:100]}", hint)
     number = int(found[1])
     verb = found[2]
-    if verb != "throttle":
+    if verb == "failover":
         _reject_unknown_fields(body)
-        return NodeAction(number, verb)
-    _reject_unknown_fields(body, "ms")
-    return NodeAction(
-        number, verb, _parse_integer_field(body, "ms", _FREEZE_MS_MAX, DEFAULT_FREEZE_MS)
-    )
+        return Failover(number)
+    return _parse_call(verb, {**body, "a" if verb == "heal" else "node": number})
 
 
-def _parse_inject_reply(body: Mapping[str, object]) -> InjectReply:
-    _reject_unknown_fields(body, "key", "reply", "times", "command")
-    key = body.get("key")
-    reply = body.get("reply")
-    command = body.get("command")
-    if not isinstance(key, str) or not isinstance(reply, str) or not reply:
-        hint = 'for example {"key": "k", "reply": "TRYAGAIN"}'
-        raise HttpError(400, "'key' and 'reply' must be strings", hint)
-    if any(character in reply for character in "\r\n"):
-        raise HttpError(400, "'reply' must be a single line", "remove the line breaks")
-    if command is not None and not isinstance(command, str):
-        raise HttpError(400, "'command' must be a string", "for example GET")
-    return InjectReply(key, reply, _parse_integer_field(body, "times", 1_000_000, 1), command)
+def _parse_call(name: str, body: Mapping[str, object]) -> CallMethod:
+    if "server" in body:
+        # This argument of `restart()` would let a client run any program.
+        raise HttpError(400, "a node's server cannot be changed", "use 'clustrio up --server'")
+    return CallMethod(name, body)
 
 
 def _reject_unknown_fields(body: Mapping[str, object], *known: str) -> None:
@@ -271,13 +235,9 @@ def _reject_unknown_fields(body: Mapping[str, object], *known: str) -> None:
 
 
 def _parse_integer_field(
-    body: Mapping[str, object],
-    name: str,
-    maximum: int = 99_999,
-    default: int | None = None,
-    minimum: int = 1,
+    body: Mapping[str, object], name: str, maximum: int = 99_999, minimum: int = 1
 ) -> int:
-    value = body.get(name, default)
+    value = body.get(name)
     if not isinstance(value, int) or isinstance(value, bool) or not minimum <= value <= maximum:
         raise HttpError(
             400,

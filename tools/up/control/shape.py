@@ -53,7 +53,7 @@ class Provisioner:
 
     def set_shape(self, action: SetShape) -> int:
         """Declare a shape. `provision` adjusts the nodes once it has been polled."""
-        if not supervisor_of(self._cluster).settings.is_self_managed:
+        if self._event_log.cluster_plan is None:
             raise HttpError(
                 409, "this cluster does not manage its own shards and replicas", USE_JOIN_HINT
             )

@@ -24,11 +24,6 @@ EVENTS_BETWEEN_SNAPSHOTS: Final = 40_000
 EventPublisher = Callable[[Callable[[EventLog, float], list[Event]]], int]
 
 
-def last_sequence_number(publish: EventPublisher) -> int:
-    """Return the sequence number of the newest event."""
-    return publish(lambda event_log, now: [])
-
-
 class EventStream:
     def __init__(self, snapshot: Callable[[], Event], per_snapshot: int = EVENTS_BETWEEN_SNAPSHOTS):
         self._make_snapshot_event = snapshot
@@ -74,6 +69,11 @@ class EventStream:
         if not 0 <= start <= len(self._json_lines):
             start = 0
         return b"".join(islice(self._json_lines, start, None)), self.last_sequence_number
+
+    def first_fault_event_after(self, number: int) -> int:
+        """Return the number of the next event that begins or ends a fault, or else `number`."""
+        events = map(json.loads, self.lines_after(number)[0].splitlines())
+        return next((each["seq"] for each in events if each["what"] in ("fault", "healed")), number)
 
     async def wait_for_event_after(self, number: int) -> None:
         """Wait until there is an event with a sequence number greater than `number`."""

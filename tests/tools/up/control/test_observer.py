@@ -27,7 +27,7 @@ async def test_observer_marks_node_ready_that_never_reported_its_new_role(
     event_log.handle_report(0, "id4", "BecamePrimary", {"reason": "ELECTED", "former": "id1"})
     event_log.record_fault_removed(0, 1)
     assert event_log.syncing_nodes == [1]
-    observer = ClusterObserver(LocalCluster(), event_log, 0, lambda log, now: [])
+    observer = ClusterObserver(LocalCluster(), event_log, 0)
     with trio.move_on_after(5):
         await observer.run(lambda plan: None)
     assert event_log.syncing_nodes == []

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from http.client import HTTPConnection
+from itertools import islice
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -96,8 +97,6 @@ def test_control_port_reports_failover_and_rejoin_of_killed_primary(unshared: Lo
     assert list(dict.fromkeys(event_kinds)) == [
         "fault", "suspected", "failed", "asks", "vote", "elected", "slots",
     ]  # fmt: skip
-    with pytest.raises(LocalServerError, match=r"killed already.*heal 1"):
-        cluster.node_action("pause", 1)
     cluster.node_action("heal", 1)
     role = cluster.wait_for("role")
     assert (role["n"], role["of"], role["why"]) == (1, 4, "replaced")
@@ -169,7 +168,7 @@ def test_throttle_command_freezes_node_repeatedly_as_its_help_states(
     assert cli.main(["throttle", "5", "--ms", "1", "--name", "tested"]) == 0
     try:
         wait_for(lambda: len(frozen_indexes) >= 3)
-        assert not network_of(local).relay.rules.delay_by_link
+        assert not network_of(local).relay.network.delay_by_link
     finally:
         cluster.node_action("heal", 5)
     assert set(frozen_indexes) == {4}
@@ -183,7 +182,7 @@ def test_throttle_command_freezes_node_repeatedly_as_its_help_states(
 
 
 def test_scripted_error_reply_is_returned_once(cluster: RemoteCluster, local: LocalCluster) -> None:
-    cluster.send_action("/inject-error", reply="TRYAGAIN", key="key", command="GET")
+    cluster.send_action("/call/inject_error", reply="TRYAGAIN", key="key", command="GET")
     owner = local.primary_of("key")
     with pytest.raises(CallError, match="TRYAGAIN"):
         owner.call("GET", "key")
@@ -322,7 +321,7 @@ def test_attached_cluster_and_shell_inject_and_undo_faults(
         return capsys.readouterr().out
 
     def link_faults() -> int:
-        rules = network_of(owner).relay.rules
+        rules = network_of(owner).relay.network
         return len(rules.cut_links) + len(rules.delay_by_link)
 
     with (
@@ -383,9 +382,10 @@ def test_faults_have_the_same_effects_in_a_plan_in_python_and_in_the_shell(state
         assert clustrio([*command.split(), "--name", "same"]) == 0
 
     def effects() -> tuple[object, ...]:
-        rules = network_of(owner).relay.rules
+        rules = network_of(owner).relay.network
         states = [(node.is_running, node.is_paused) for node in owner]
-        full_disks = supervisor_of(owner).full_disk_node_indexes
+        faults = supervisor_of(owner).faults
+        full_disks = [node for node in owner if faults.find(node.index, "fill_disk")]
         return states, {*rules.cut_links}, {**rules.delay_by_link}, {*full_disks}
 
     internal_options = InternalOptions(reports_gossip_events=True)
@@ -467,7 +467,7 @@ def test_reset_restores_data_faults_and_roles_and_only_restarts_if_needed(
         cluster.failover(6)
         assert control_of(cluster).wait_for("role")["n"] == 3
         cluster.heal(1)
-        assert not network_of(unshared).relay.rules.cut_links
+        assert not network_of(unshared).relay.network.cut_links
 
 
 def test_reset_refuses_to_delete_the_data_in_a_directory(
@@ -480,49 +480,61 @@ def test_reset_refuses_to_delete_the_data_in_a_directory(
         assert owner.node(1).call("GET", "key") == b"value"
 
 
-@pytest.mark.parametrize("isolated", [1, 2])
-@pytest.mark.parametrize("login", ["none", "password", "user"])
-@pytest.mark.parametrize(
-    "server", [None, pytest.param("redis-server", marks=pytest.mark.redis_server)]
-)
-@pytest.mark.ci_cases("None-none-2", "redis-server-user-1")
-def test_isolation_stops_replication_that_bypasses_the_relay(
-    state: Path, server: str | None, login: str, isolated: int
+@pytest.mark.parametrize("isolated", ["primary", "replica"])
+@pytest.mark.parametrize("login", ["none", "requirepass", "cluster-secret"])
+@pytest.mark.ci_cases("none-primary", "cluster-secret-replica")
+def test_isolation_stops_replication_although_clients_bypass_the_relay(
+    state: Path, login: str, isolated: str
 ) -> None:
-    options = {"requirepass": "secret"} if login == "password" else {}
+    options = {} if login == "none" else {login: "s" * 32}
     owner = with_internal_options(
-        LocalCluster(1, 1, server=server, options=options), DIRECT_CLIENTS
+        LocalCluster(1, 1, mode="processes", node_timeout_ms=600_000, options=options),
+        DIRECT_CLIENTS,
     )
     with owner, open_control_port(owner, "direct"), LocalCluster.attach("direct") as cluster:
-        primary, replica = owner.nodes
-        for node in owner if login == "user" else ():
-            node.call("ACL", "SETUSER", "copier", "on", ">secret", "+@all")
-            node.call("CONFIG", "SET", "masteruser", "copier", "masterauth", "secret")
-        password = replica.call("CONFIG", "GET", "masterauth")
-        replica.call("CONFIG", "SET", "loglevel", "verbose")  # Log every attempt to connect.
-
-        def count_attempts() -> int:
-            return replica.log().lower().count("connecting to master")
-
-        with cluster.isolate(isolated):
-            attempts = count_attempts()
-            # A replica only keeps trying if its attempts fail.
-            wait_for(lambda: count_attempts() > attempts + 1)
-            assert primary.info("replication")["connected_slaves"] == "0"
+        # The replica was started before its primary existed.
+        replica = owner.node(2)
+        primary = owner.add_node()
+        owner.migrate("key", to=primary)
+        replica.call("CLUSTER", "REPLICATE", primary.node_id)
+        owner.wait_for(lambda: owner.replicas_of(primary))
         owner.wait_for_ok()
-        assert replica.call("CONFIG", "GET", "masterauth") == password
-        assert primary.call("ACL", "LIST") == replica.call("ACL", "LIST")
+        with cluster.isolate(primary.number if isolated == "primary" else replica.number):
+            primary.call("SET", "key", "value")
+            assert (primary.call("WAIT", 1, 300), replica.call("DBSIZE")) == (0, 0)
+            assert replica.info("replication")["master_link_status"] == "up"
+        assert (primary.call("WAIT", 1, 0), replica.call("DBSIZE")) == (1, 1)
 
 
-def test_replica_with_a_cluster_secret_cannot_be_isolated_without_the_relay(state: Path) -> None:
-    owner = with_internal_options(
-        LocalCluster(1, 1, options={"cluster-secret": "s" * 32}), DIRECT_CLIENTS
-    )
-    with owner, open_control_port(owner, "secret"):
-        control = RemoteCluster.find("secret")
-        with pytest.raises(LocalServerError, match=r"keep replicating.*--network-faults"):
+@pytest.mark.redis_server
+def test_redis_node_cannot_be_isolated_if_clients_bypass_the_relay(state: Path) -> None:
+    owner = with_internal_options(LocalCluster(1, 1, server="redis-server"), DIRECT_CLIENTS)
+    with owner, open_control_port(owner, "redis"):
+        control = RemoteCluster.find("redis")
+        with pytest.raises(LocalServerError, match=r"replication bypasses.*--network-faults"):
             control.node_action("isolate", 2)
         assert "isolate" not in json.dumps(control.describe())
+
+
+def test_events_follow_the_faults_of_a_node(local: LocalCluster) -> None:
+    with LocalCluster.attach("tested") as cluster:
+        control = control_of(cluster)
+        node = cluster.node("replica:2")
+        isolation = cluster.isolate(node)
+        first_seq = control.last_sequence_number
+        cluster.heal("primary:2")
+        cluster.restart(node)
+        isolation.undo()
+        events = cluster.events(first_seq - 1, 30)
+        changes = (each for each in events if each["what"] in ("fault", "healed"))
+        assert [(each["what"], each["fault"], each.get("by")) for each in islice(changes, 5)] == [
+            ("fault", "isolate", "you"),
+            ("fault", "kill", "you"),
+            ("healed", "kill", None),
+            ("fault", "isolate", "you"),
+            ("healed", "isolate", None),
+        ]
+        cluster.wait_for_ok()
 
 
 @pytest.mark.posix
@@ -557,6 +569,12 @@ def test_heal_restarts_a_node_that_was_killed_but_reports_a_crash(
     ("method", "arguments", "message"),
     [
         ("lose_reply", {"times": float("inf")}, "times must be an integer"),
+        ("kill", {"node": 1, "force": True}, "invalid arguments"),
+        ("throttle", {"node": 1, "ms": -1}, "ms must be an integer"),
+        ("throttle", {"node": 1, "ms": True}, "ms must be an integer"),
+        ("throttle", {"node": 1, "ms": 1e3}, "ms must be an integer"),
+        ("inject_error", {"key": "k"}, "invalid arguments"),
+        ("inject_error", {"key": "k", "reply": "OK\r\n+OK"}, "must be a single line"),
         ("lose_reply", {"times": 1.5}, "times must be an integer"),
         ("inject_error", {"reply": "LOADING", "node": 1, "slot": "x"}, "slot must be an integer"),
         ("inject_error", {"reply": "LOADING", "node": 1, "slot": 16384}, "slot must be an integer"),
@@ -569,22 +587,22 @@ def test_call_rejects_a_fault_that_could_never_fire_or_end(
         cluster.post(f"/call/{method}", arguments)
 
 
-def test_node_that_was_healed_by_its_target_name_accepts_a_new_fault(
-    cluster: RemoteCluster,
-) -> None:
+def test_heal_accepts_the_name_of_a_target(cluster: RemoteCluster) -> None:
     for side in ("node:6", ["node:6"]):
         cluster.node_action("throttle", 6, ms=1)
+        assert cluster.get("/cluster")["nodes"][5]["fault"] == "throttle"
         cluster.post("/call/heal", {"a": side})
+        assert cluster.get("/cluster")["nodes"][5]["fault"] is None
 
 
 @pytest.mark.posix
 def test_fault_on_a_crashed_node_suggests_a_restart(
-    local: LocalCluster, cluster: RemoteCluster
+    local: LocalCluster, cluster: RemoteCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = local.node("replica:1")
     os.kill(node.pid, signal.SIGSEGV)
     local.wait_for(lambda: not node.is_running)
-    with pytest.raises(LocalServerError, match=rf"has crashed.*restart {node.number}"):
-        cluster.node_action("kill", node.number)
+    assert cli.main(["kill", str(node.number), "--name", "tested"]) == 1
+    assert capsys.readouterr().err.endswith(f"restart {node.number} --name tested\n")
     cluster.node_action("restart", node.number)
     local.wait_for_ok()

@@ -191,7 +191,8 @@ const EVENT_DESCRIPTIONS = {
     }
     const subject = FAULT_CAUSES[event.by] ?? 'You';
     const text = `${subject} ${FAULT_LABELS[event.fault].verb} node ${event.n}. ${effect}`;
-    if (event.fault !== 'isolate' || !slotCountOf(state, event.n)) return { text };
+    const isServingAlone = event.fault === 'isolate' && !event.clients;
+    if (!isServingAlone || !slotCountOf(state, event.n)) return { text };
     return {
       text,
       question: `What does node ${event.n} think?`,
@@ -366,14 +367,6 @@ const EVENT_DESCRIPTIONS = {
       `You asked node ${event.n} to take over from node ${event.place}. ` +
       `Node ${event.place} pauses its clients until node ${event.n} has caught up.`,
   }),
-  scripted(state, { times, key, reply }) {
-    const requests = times > 1 ? `${formatNumber(times)} requests` : 'request';
-    return {
-      text:
-        `The next ${requests} for ${escapeHtml(key)} ` +
-        `will be answered with ${escapeHtml(reply)}.`,
-    };
-  },
   trouble: (state, event) => ({ text: `That did not work: ${escapeHtml(event.text)}` }),
   empty: (state, event) => ({
     text: `Node ${event.n} restarts with the same name, but with no data and a new ID.`,
@@ -440,7 +433,6 @@ const INCIDENT_TITLES = {
   ordered: ({ n }) => `Node ${n} takes over in a manual failover`,
   member: ({ n, isRemoval }) => `Node ${n} ${isRemoval ? 'is removed' : 'joins again'}`,
   shape: () => 'The cluster is resized',
-  scripted: () => 'An injected reply',
   trouble: () => 'Something did not work',
 };
 

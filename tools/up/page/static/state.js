@@ -15,7 +15,6 @@ const INCIDENT_START_EVENTS = new Set([
   'moving',
   'healed',
   'ordered',
-  'scripted',
   'suspected',
   'trouble',
   'shape',
