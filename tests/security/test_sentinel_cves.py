@@ -63,7 +63,6 @@ def deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]
         path.write_text("\n".join(lines) + "\n")
         command = [*SENTINEL_COMMAND, str(path)]
         sentinel = SentinelNode("sentinel", reserved.port, path.parent, command)
-        process_of(sentinel).start()
         stack.callback(process_of(sentinel).kill)
 
         def is_listening() -> bool:

@@ -77,7 +77,6 @@ def test_sentinel_config_file_works_with_redis_sentinel_and_back() -> None:
         for command in (REDIS_SERVER_COMMAND, SENTINEL_COMMAND):
             args = [*command, str(config), "--sentinel"]
             node = SentinelNode("next", ours.port, ours.directory, args)
-            process_of(node).start()
             try:
                 wait_for(lambda node=node: responds_to_ping(node))  # type: ignore[misc]
                 assert node.call("SENTINEL", "MYID") == my_id

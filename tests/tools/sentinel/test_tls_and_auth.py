@@ -46,7 +46,6 @@ def test_sentinels_monitor_and_discover_peers_with_tls_and_passwords(tmp_path: P
             head = f"port {plain}\nbind 127.0.0.1\ndir {directory}\n"
             (directory / "conf").write_text(head + tls + "\n".join(lines) + "\n")
             node = SentinelNode(name, plain, directory, [*command, str(directory / "conf")])
-            process_of(node).start()
             stack.callback(process_of(node).kill)
             return node
 
