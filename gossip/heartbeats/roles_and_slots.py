@@ -108,9 +108,13 @@ def _process_slot_claim(turn: GossipTurn, claimer: Node, header: Header) -> None
 
 def _raise_sender_config_epoch(turn: GossipTurn, node: Node, header: Header) -> None:
     if header.config_epoch > node.config_epoch:
+        # A new member's claim to unassigned slots overrides nothing, so losing it in a crash is
+        # like not having received it yet. A node that joins a large cluster gets hundreds of them.
+        state = turn.state
+        overrides = node.config_epoch or bitmap_to_mask(header.slots) & state.assigned_slots
         node.config_epoch = header.config_epoch
         epochs.raise_current_epoch(turn, header.config_epoch)
-        turn.schedule_save(sync=True)
+        turn.schedule_save(sync=bool(overrides) or not state.is_large_cluster)
 
 
 # ---- late heartbeats -----------------------------------------------------------------------------

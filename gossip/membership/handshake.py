@@ -4,7 +4,8 @@
   node replies with its real ID, when it turns out to be an existing member or this node itself, or
   on timeout.
 * A handshake is started by an operator's CLUSTER MEET or by a MEET from an unknown node. The latter
-  only admits the sender, not a different node at the same address.
+  only admits the sender, not a different node at the same address. It outlasts the timeout while
+  the sender is still waiting for it; see `end_handshake_if_expired`.
 * Nodes with different cluster tags never join each other's clusters, and ignore each other's
   messages. Merging two clusters that each own all slots would delete half the keys.
 * If a different node replies at a member's address, the member loses its address but keeps its ID
@@ -25,6 +26,7 @@ from typing import Final
 
 from ...slots.address import is_hostname
 from ..model import events, reasons
+from ..model.inputs import LinkId
 from ..model.state import ClusterState, Link, Node
 from ..model.storage import new_node_id
 from ..model.turn import GossipTurn
@@ -35,10 +37,16 @@ from .members import mark_replica_migration_target, remove_node
 
 #: Concurrent handshakes are limited because any unknown node can start one.
 MAX_HANDSHAKES: Final = 256
+#: A process that hangs keeps its links open, so even a sender that seems to wait has a limit.
+_TIMEOUTS_WHILE_SENDER_WAITS: Final = 10
 
 
 def try_start_handshake(
-    turn: GossipTurn, ip: str, ports: tuple[int, int, int], expected_id: NodeId | None = None
+    turn: GossipTurn,
+    ip: str,
+    ports: tuple[int, int, int],
+    expected_id: NodeId | None = None,
+    meet_link_id: LinkId | None = None,
 ) -> reasons.HandshakeRefusal | None:
     """Start a handshake with an address. Return the reason if it's refused, or else None.
 
@@ -64,6 +72,7 @@ def try_start_handshake(
         return refusal
     flags = NodeFlag.HANDSHAKE | (NodeFlag.MEET if expected_id is None else NodeFlag.NONE)
     node = Node(new_node_id(turn.rng), flags, turn.now, ip=address, expected_id=expected_id)
+    node.meet_link_id = meet_link_id
     node.port, node.pport, node.cport = ports
     node.shard_id = new_node_id(turn.rng)
     turn.state.add_node(node, turn.rng)
@@ -81,8 +90,18 @@ def parse_ip_address(text: str) -> str | None:
 
 
 def end_handshake_if_expired(turn: GossipTurn, node: Node) -> bool:
-    """End a handshake if it has timed out, and return whether it was ended."""
-    if not node.in_handshake or turn.now - node.created_at <= turn.config.handshake_timeout_ms:
+    """End a handshake if it has timed out, and return whether it was ended.
+
+    An overloaded node answers new links last, because unknown peers have a small budget. If a node
+    that it has asked to join gave up, each new attempt would start at the end of that queue again,
+    while the rest of the cluster already lists the node as a member.
+    """
+    timeout_ms = turn.config.handshake_timeout_ms
+    link = node.outbound_link
+    is_sender_waiting = node.meet_link_id in turn.state.links
+    if link and is_sender_waiting and turn.local_data.link_backlog_bytes(link.link_id) is not None:
+        timeout_ms *= _TIMEOUTS_WHILE_SENDER_WAITS  # Its machine has acknowledged our ping.
+    if not node.in_handshake or turn.now - node.created_at <= timeout_ms:
         return False
     _end_handshake(turn, node, reasons.HandshakeEndReason.TIMEOUT)
     return True
@@ -120,7 +139,7 @@ def on_meet_from_unknown_node(turn: GossipTurn, link: Link, message: Meet) -> No
     """Handle a MEET from an unknown node by starting a handshake on an outbound link."""
     header = message.header
     ports = (header.port, header.pport, header.cport)
-    try_start_handshake(turn, header.ip or link.peer_ip, ports, header.sender)
+    try_start_handshake(turn, header.ip or link.peer_ip, ports, header.sender, link.link_id)
 
 
 def on_handshake_reply(turn: GossipTurn, node: Node, link: Link, message: Heartbeat) -> Node | None:
@@ -146,6 +165,7 @@ def on_handshake_reply(turn: GossipTurn, node: Node, link: Link, message: Heartb
         return None
     state.change_node_id(node, header.sender)
     node.expected_id = None
+    node.meet_link_id = None
     role = NodeFlag.REPLICA if header.replica_of else NodeFlag.PRIMARY
     # The node may not have added us yet, so keep sending MEET until it pings us.
     node.flags = node.flags & ~NodeFlag.HANDSHAKE | NodeFlag.MEET | role
@@ -171,7 +191,7 @@ def on_wrong_identity(turn: GossipTurn, node: Node, found_node_id: str) -> None:
     """
     turn.emit(events.AddressLost(node.node_id, found_node_id))
     turn.close_link(node.outbound_link, reasons.LinkCloseReason.WRONG_IDENTITY)
-    turn.state.set_unhealthy_flag(node, NodeFlag.NOADDR)
+    node.flags |= NodeFlag.NOADDR
     node.ip = ""
     node.port = 0
     node.pport = 0

@@ -176,6 +176,14 @@ class LeaseTooShort:
     has_fast_failover: bool
 
 
+@frozen
+class FastFailoverSuspended:
+    """The number of voters has crossed the limit for fast failover, in either direction."""
+
+    is_suspended: bool
+    voter_count: int
+
+
 # ---- epochs, slots, roles ------------------------------------------------------------------------
 
 
@@ -464,6 +472,7 @@ Event: TypeAlias = (
     | HealthChanged
     | WritesHeld
     | LeaseTooShort
+    | FastFailoverSuspended
     | EpochLeap
     | EpochRaised
     | ConfigEpochTaken

@@ -2,7 +2,6 @@
 
 from ..protocol.messages import NodeFlag, NodeId
 from .failover_state import Phase
-from .liveness import UNHEALTHY_NODE_FLAGS
 from .state import FAILING_FLAGS, ClusterState, Node, bitmap_to_mask
 
 
@@ -34,12 +33,6 @@ def check_all(state: ClusterState) -> None:
         max(len(state.membership.unlinked_nodes), len(state.failures.awaiting_pong)) <= others,
         "a removed node is still tracked",
     )
-    for node_id in state.heartbeats.liveness.bit_index.ids_in(
-        state.heartbeats.liveness.healthy_nodes_mask
-    ):
-        trusted_node = state.nodes[node_id]
-        if trusted_node.flags & UNHEALTHY_NODE_FLAGS or trusted_node in state.failures.reports:
-            raise BrokenInvariant("liveness gossip must only be trusted for healthy nodes")
     for link_id, link in state.links.items():
         if link.link_id != link_id:
             raise BrokenInvariant("a link is stored under the wrong ID")

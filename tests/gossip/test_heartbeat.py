@@ -8,18 +8,14 @@ import pytest
 from clustrio.gossip.actions.packets import gossip_section
 from clustrio.gossip.failure_detection import host_checks
 from clustrio.gossip.failure_detection.recovery import on_pong
-from clustrio.gossip.heartbeats.sending import (
-    MEMBER_CHECKS_PER_PING_INTERVAL,
-    on_tick,
-    ping_interval_ms,
-)
+from clustrio.gossip.heartbeats.receiving import process_gossiped_health
+from clustrio.gossip.heartbeats.sending import EXCHANGE_INTERVAL_MS, on_tick, ping_interval_ms
 from clustrio.gossip.membership.links import connect_if_due
 from clustrio.gossip.model.commands import AddSlots, MeetNode, Replicate
 from clustrio.gossip.model.config import TICK_MS, Level
-from clustrio.gossip.model.liveness import parse_gossip_section
 from clustrio.gossip.model.state import ClusterState, Link, Node
 from clustrio.gossip.model.turn import NEVER, GossipTurn
-from clustrio.gossip.protocol.messages import GossipEntry, Heartbeat, Meet, NodeFlag, Ping
+from clustrio.gossip.protocol.messages import Heartbeat, Meet, NodeFlag, Ping
 from clustrio.gossip.routine import Routine
 from clustrio.slots.history import NO_TIP
 
@@ -84,44 +80,41 @@ def connect_all(state: ClusterState, now: int) -> None:
         node.outbound_link = Link(number + 1, now, is_inbound=False, is_up=True, node=node)
 
 
-def test_large_cluster_spreads_pings_evenly_over_rounds() -> None:
-    turn = make_turn_with_peers(500, node_timeout_ms=15_000)
-    turn.now += 10_000
+def test_large_cluster_pings_one_member_per_second_in_turn() -> None:
+    turn = make_turn_with_peers(20, node_timeout_ms=15_000)
     state = turn.state
     connect_all(state, turn.now)
     pinged = []
-    tick_count = ping_interval_ms(turn) // TICK_MS // MEMBER_CHECKS_PER_PING_INTERVAL
-    for _ in range(tick_count):
-        before = len(turn.packets_to_send)
+    for _ in range(20):
+        turn.now += EXCHANGE_INTERVAL_MS
+        for node in state.heartbeats.gossip_order:
+            state.record_pong(node, turn.now)  # Gossip makes all other pings unnecessary.
         on_tick(turn)
-        pinged.append(len(turn.packets_to_send) - before)
-        turn.now += TICK_MS
-    assert len(state.failures.awaiting_pong) == 500
-    assert max(pinged) <= 500 // 3 + 2
+        (node,) = state.failures.awaiting_pong
+        node.replied_to_us_at = turn.now
+        pinged.append(node)
+    assert set(pinged) == set(state.heartbeats.gossip_order)
 
 
 def test_large_cluster_skips_ping_of_peer_that_gossip_reports_alive() -> None:
     turn = make_turn_with_peers(100)
+    turn.now += 10_000
     state = turn.state
-    state.heartbeats.next_random_ping_at = NEVER
+    state.heartbeats.next_exchange_at = NEVER
     connect_all(state, turn.now)
     answered_peers = state.heartbeats.gossip_order[:60]
     others = state.heartbeats.gossip_order[60:]
-    for node in state.heartbeats.gossip_order:
-        state.heartbeats.liveness.mark_healthy(node.node_id)
+    # A node that may not have added us only joins if we send it another MEET.
+    answered_peers[0].flags |= NodeFlag.MEET
     now_s = state.to_unix_ms(turn.now) // 1000
-    gossip = [GossipEntry(node.node_id, 0, now_s, "", 0, 0, node.flags) for node in answered_peers]
-    state.heartbeats.liveness.merge_reply_times(
-        parse_gossip_section(gossip, state.heartbeats.liveness.bit_index), now_s
-    )
-    for _ in range(ping_interval_ms(turn) // TICK_MS):
-        state.heartbeats.next_round_at = 0
-        on_tick(turn)
-    assert set(state.failures.awaiting_pong) == set(others)
+    for node in answered_peers:
+        process_gossiped_health(turn, others[0], node, NodeFlag.PRIMARY, now_s)
+    on_tick(turn)
+    assert set(state.failures.awaiting_pong) == {answered_peers[0], *others}
 
 
-@pytest.mark.parametrize(("peers", "entries"), [(2, 2), (4, 3), (29, 3), (99, 9), (299, 29)])
-def test_gossip_section_covers_tenth_of_nodes_but_at_least_three(peers: int, entries: int) -> None:
+@pytest.mark.parametrize(("peers", "entries"), [(2, 2), (11, 3), (29, 29), (99, 32), (499, 49)])
+def test_gossip_section_covers_tenth_of_nodes_with_a_minimum(peers: int, entries: int) -> None:
     turn = make_turn_with_peers(peers)
     assert len(gossip_section(turn)) == entries
 
@@ -137,15 +130,16 @@ def test_gossip_section_includes_every_pfail_node() -> None:
     assert len(gossiped_ids) == len(set(gossiped_ids))
 
 
-def test_gossip_sections_rotate_through_all_peers() -> None:
-    turn = make_turn_with_peers(50)
-    gossiped_ids: list[str] = []
-    for _ in range(10):
+@pytest.mark.parametrize(("peers", "section_count"), [(9, 3), (100, 25)])
+def test_gossip_sections_rotate_through_all_peers(peers: int, section_count: int) -> None:
+    turn = make_turn_with_peers(peers)
+    gossiped_ids: set[str] = set()
+    for _ in range(section_count):
         page = gossip_section(turn)
         assert gossip_section(turn) is page
-        gossiped_ids += [entry.node_id for entry in page]
+        gossiped_ids |= {entry.node_id for entry in page}
         turn.state.heartbeats.cached_gossip_section = None
-    assert len(gossiped_ids) == len(set(gossiped_ids)) == 50
+    assert len(gossiped_ids) == peers
     assert id_of("A") not in gossiped_ids
 
 
@@ -182,21 +176,12 @@ def test_ping_extensions_are_sent_only_after_peer_announces_support() -> None:
     assert last.extensions
 
 
-def test_large_cluster_gossips_latest_pong_immediately() -> None:
+def test_large_cluster_gossips_latest_pong_within_a_second() -> None:
     turn = make_turn_with_peers(200)
-    turn.now += 10_000
-    deck = turn.state.heartbeats.gossip_order
-    gossiped_ids: set[str] = set()
-    for number in range(20):
-        latest = deck[-number]
+    for latest in turn.state.heartbeats.gossip_order[::4]:
         on_pong(turn, latest)
-        turn.state.heartbeats.cached_gossip_section = None
-        page = {entry.node_id for entry in gossip_section(turn)}
-        assert len(page) == 20
-        assert latest.node_id in page
-        gossiped_ids |= page
-    # The remaining peers are still included in rotation.
-    assert gossiped_ids == {node.node_id for node in deck}
+        turn.now += 1_000
+        assert latest.node_id in {entry.node_id for entry in gossip_section(turn)}
 
 
 def thirty_nodes_that_met_the_first() -> World:

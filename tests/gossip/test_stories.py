@@ -45,6 +45,7 @@ def test_gossip_scenarios_cover_every_event_and_reason() -> None:
     # Only a bug makes an assertion fail. `sim/cluster/test_assertions.py` plants one.
     # The other two are covered by `test_late_replies.py` and `test_failback.py` in `sim/cluster`.
     missing = {events.AssertionFailed, events.LeaseTooShort, events.FailbackStarted}
+    missing.add(events.FastFailoverSuspended)  # See `sim/test_large_clusters.py`.
     assert set(get_args(events.Event)) - kinds == missing
     # These need real data, and are covered by `test_avoidable_losses.py` and
     # `test_data_history.py` in `sim/cluster`.

@@ -9,7 +9,7 @@ from clustrio.gossip.model.outputs import NodeIdChanged
 from clustrio.gossip.model.state import Node
 from clustrio.gossip.protocol.messages import GossipEntry, Meet, MessageType, NodeFlag, Ping, Pong
 
-from ...support.gossip_world import World, header, id_of
+from ...support.gossip_world import SimNode, World, header, id_of
 
 
 @pytest.mark.parametrize(
@@ -96,6 +96,23 @@ def test_meet_is_not_resent_on_same_link_while_handshake_may_be_pending() -> Non
     one.run_command_ok(commands.MeetNode(other.ip, 6379, 16_379))
     world.run(1_900)
     assert [type(message) for _, _, message in one.sent].count(Meet) == 1
+
+
+@pytest.mark.parametrize(("stall_ms", "has_given_up"), [(5_000, False), (25_000, True)])
+def test_node_that_was_asked_to_join_waits_for_slow_reply(
+    monkeypatch: pytest.MonkeyPatch, stall_ms: int, has_given_up: bool
+) -> None:
+    """An overloaded node takes longer than the timeout to answer any new link."""
+    monkeypatch.setattr(SimNode, "link_backlog_bytes", lambda *_: 0)
+    world = World(latency_ms=20)
+    busy, new = world.add("A B")
+    busy.run_command_ok(commands.MeetNode(new.ip, 6379, 16_379))
+    world.run_until(lambda: bool(world.events(events.HandshakeStarted, "B")))
+    world.freeze("A")
+    world.run(stall_ms)
+    assert bool(world.events(events.HandshakeEnded, "B")) == has_given_up
+    world.thaw("A")
+    world.run_until(lambda: new.core.state.find_member(id_of("A")) is not None, 5_000)
 
 
 def test_meet_is_resent_until_peer_completes_its_own_handshake() -> None:

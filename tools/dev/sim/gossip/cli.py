@@ -11,7 +11,7 @@ from typing import Final
 from ..common.parallel import SimulationJob, add_shared_options, parse_seed, run_jobs
 from .bugs import BUGS
 from .crashes import crash_options
-from .large_clusters import large_cluster_options
+from .large_clusters import faulty_large_cluster_options
 from .run import ClusterOutcome, Run
 from .swarm import FAULT_DESCRIPTIONS, RunOptions, options_from_seed
 from .timeline_chart import NodeStateSampler, render_html, render_svg
@@ -66,7 +66,7 @@ def options_for_seed(seed: int, node_count: int | None, fixed: Mapping[str, obje
     if "crashes" in fixed:
         return crash_options(seed, {name: fixed[name] for name in fixed if name != "crashes"})
     if node_count is not None and node_count >= LARGE_CLUSTER_MIN_NODES:
-        return large_cluster_options(seed, node_count, fixed)
+        return faulty_large_cluster_options(seed, node_count, fixed)
     if node_count is not None:
         fixed = {"node_count": node_count, "primary_count": max(3, node_count // 2), **fixed}
     return options_from_seed(seed, fixed)

@@ -1,7 +1,7 @@
 """Options for large clusters of 30 nodes or more.
 
-Half of the nodes are primaries, the network resembles a single data center, and all nodes start out
-connected. No faults are injected unless requested. Some of the primaries are killed at the end.
+The network resembles a single data center, and all nodes start out connected. Some of the primaries
+are killed at the end.
 """
 
 from collections.abc import Mapping
@@ -18,7 +18,7 @@ DEFAULT_NODE_TIMEOUT_MS: Final = 15_000
 def large_cluster_options(
     seed: int, node_count: int, overrides: Mapping[str, object]
 ) -> RunOptions:
-    """Return the options for a large cluster."""
+    """Return the options for a large cluster with one replica per shard, and no faults."""
     timeout_ms = overrides.get("node_timeout_ms", DEFAULT_NODE_TIMEOUT_MS)
     assert isinstance(timeout_ms, int)
     options = evolve(
@@ -49,3 +49,16 @@ def large_cluster_options(
         skips_faults=True,
     )
     return with_overrides(options, overrides)
+
+
+def faulty_large_cluster_options(
+    seed: int, node_count: int, overrides: Mapping[str, object]
+) -> RunOptions:
+    """Return the options for a large cluster with faults. Odd seeds have more replicas."""
+    faults = {
+        "primary_count": node_count // (2 + seed % 2),
+        "faults": options_from_seed(seed).faults,
+        "skips_faults": False,
+        "fault_interval_ms": DEFAULT_NODE_TIMEOUT_MS // 3,
+    }
+    return large_cluster_options(seed, node_count, {**faults, **overrides})

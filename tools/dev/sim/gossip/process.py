@@ -15,7 +15,6 @@ from clustrio.gossip.model.commands import CommandResult, Request
 from clustrio.gossip.model.config import TICK_MS, Config
 from clustrio.gossip.model.failover_state import Phase
 from clustrio.gossip.model.inputs import Input
-from clustrio.gossip.model.liveness import NodeBitIndex
 from clustrio.gossip.model.outputs import (
     BecomePrimary,
     BecomeReplica,
@@ -67,10 +66,6 @@ class Environment(Protocol):
         """The options of the run."""
 
     @property
-    def node_bit_index(self) -> NodeBitIndex:
-        """A table shared by all nodes to save memory and time. It leaks no cluster state."""
-
-    @property
     def checks_all_invariants(self) -> bool:
         """Whether the cores check all their invariants after each step."""
 
@@ -91,7 +86,7 @@ class Environment(Protocol):
         """Called after nodes.conf is written, before the other outputs are applied."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)
 class Process(Peer):
     """A simulated server process."""
 
@@ -118,6 +113,10 @@ class Process(Peer):
     #: Client writes are paused until this time on the node's clock.
     writes_paused_until: int | None = None
     is_write_fenced: bool = False
+
+    def __repr__(self) -> str:
+        # A generated one would follow every path through the network, so a failing test would hang.
+        return f"Process({self.name})"
 
     @property
     def myself(self) -> Node:
@@ -209,7 +208,6 @@ class Process(Peer):
             stored=self.disk.synced_nodes_conf,
             wall_offset_ms=self.clock.wall_minus_monotonic_ms,
             check_all=self.world.checks_all_invariants,
-            numbers=self.world.node_bit_index,
         )
         self.apply_outputs(self.core.start(self.clock.monotonic(now)))
 
