@@ -4,6 +4,7 @@ resuming.
 
 import pytest
 
+from clustrio.gossip.protocol.messages import MessageType
 from clustrio.tools.dev.bootstrap import wait_until_ready
 from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node, reports_ok
@@ -90,6 +91,15 @@ def test_create_resumes_after_interrupted_run() -> None:
         nodes[1].call("CLUSTER", "MEET", "127.0.0.1", nodes[0].port)
         run_admin("create", *addresses, "--replicas", 1, "--yes").assert_exit_code()
         run_admin("check", addresses[3]).assert_exit_code()
+
+
+def test_create_names_the_nodes_that_have_not_joined_when_it_times_out() -> None:
+    with unconfigured_nodes("clustrio", 4) as nodes:
+        for node in nodes[2:]:
+            node.call("DEBUG", "DROP-CLUSTER-PACKET-FILTER", int(MessageType.PONG))
+        result = run_admin("create", *(node.address for node in nodes), "--yes", "--timeout", 2)
+        names = result.assert_exit_code(1).err.partition(f"joined {nodes[0].address}: ")[2]
+        assert f"{nodes[2].address}, {nodes[3].address}" in names
 
 
 def test_create_rejects_nonempty_or_unreachable_node() -> None:

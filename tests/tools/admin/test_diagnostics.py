@@ -5,6 +5,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from clustrio.slots.address import Address
+from clustrio.tools.admin import advice
+from clustrio.tools.admin.connection import ConnectionOptions
+from clustrio.tools.admin.topology import Cluster
 from clustrio.tools.local.cluster import LocalCluster, without_relay
 
 from ...support.admin_commands import run_admin, unconfigured_nodes
@@ -41,6 +45,23 @@ def test_replaced_dead_primary_blocks_neither_rebalance_nor_fix(cluster: LocalCl
     run_admin("rebalance", seed, "--use-empty-primaries", "--dry-run").assert_exit_code()
     cluster.open_slot(0, to=2)
     assert "1 slot repaired" in run_admin("fix", seed, "--yes").out
+
+
+def test_check_reports_that_too_many_shards_suspend_fast_failover(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def warnings() -> str:
+        with Cluster(Address(node.host, node.port), ConnectionOptions()) as found:
+            return " ".join(each.text for each in advice.settings_warnings(found))
+
+    node = cluster.node(2)
+    monkeypatch.setattr(advice, "FEW_VOTERS_MAX", 2)
+    assert "fast failover" not in warnings()
+    node.call("CONFIG", "SET", "cluster-fast-failover", "auto")
+    try:
+        assert "fast failover is off, because there are 3 shards and the limit is 2" in warnings()
+    finally:
+        node.call("CONFIG", "SET", "cluster-fast-failover", "no")
 
 
 def test_check_advises_on_settings_that_delay_or_prevent_failover(cluster: LocalCluster) -> None:

@@ -24,7 +24,7 @@ from ...common.urls import parse_address
 from ..advice import is_durable_node
 from ..connection import Connection, close_all
 from ..diagnosis import read_durable_shards
-from ..failures import ReplyError, UsageError
+from ..failures import AdminError, ReplyError, UnreachableError, UsageError
 from ..joining import (
     JoinCandidate,
     meet,
@@ -173,11 +173,7 @@ def _create_cluster(run: _CreateContext) -> float:
         for candidate in others:
             meet(candidate.connection, first.connection.address, first.bus_port)
             advance(1, "meeting")
-        connections = [candidate.connection for candidate in run.nodes.values()]
-        node_ids = {candidate.node_id for candidate in run.nodes.values()}
-        seconds += wait_until_nodes_know_each_other(
-            connections, node_ids, run.options.timeout, run.screen
-        )
+        seconds += _wait_until_joined(run)
         for replica in run.plan.replicas:
             primary_id = run.node_at(replica.primary).node_id
             run.node_at(replica.address).connection.call("CLUSTER", "REPLICATE", primary_id)
@@ -189,6 +185,37 @@ def _create_cluster(run: _CreateContext) -> float:
             )
             advance(1, "replicating")
     return seconds + _wait_until_serving(first, run)
+
+
+def _wait_until_joined(run: _CreateContext) -> float:
+    """Wait until all nodes know each other. On a timeout, name those that haven't joined."""
+    nodes = list(run.nodes.values())
+    connections = [node.connection for node in nodes]
+    node_ids = {node.node_id for node in nodes}
+    try:
+        return wait_until_nodes_know_each_other(
+            connections, node_ids, run.options.timeout, run.screen
+        )
+    except AdminError as failure:
+        first, *others = nodes
+        members = _known_node_ids(first)
+        missing = [
+            node.name
+            for node in others
+            if node.node_id not in members or first.node_id not in _known_node_ids(node)
+        ]
+        if not missing:
+            raise
+        text = f"{failure.text}; these nodes haven't joined {first.name}: {', '.join(missing)}"
+        raise AdminError(text, failure.hint) from None
+
+
+def _known_node_ids(node: JoinCandidate) -> set[str]:
+    """Return the IDs of a node's members, or none if it doesn't reply."""
+    try:
+        return set(read_cluster_nodes(node.connection))
+    except UnreachableError:
+        return set()
 
 
 def _wait_until_serving(first: JoinCandidate, run: _CreateContext) -> float:
