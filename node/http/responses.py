@@ -93,7 +93,8 @@ def build_response(
 ) -> Response:
     """Build the response from each group's replies. Raise HttpError on failure."""
     for replies in answers:
-        _raise_on_error_reply(replies)
+        # Only SET decides whether a PUT has failed. It has run even if EXISTS wasn't permitted.
+        _raise_on_error_reply(replies[1:] if isinstance(operation, requests.Put) else replies)
     match operation:
         case requests.Get():
             return build_get_response(operation, *answers[0])
@@ -104,10 +105,11 @@ def build_response(
             )
             return Response(200, _JSON_HEADERS, f'{{"items": [{items}]}}\n'.encode())
         case requests.Put():
-            existed, is_stored = answers[0]
+            key_count, is_stored = answers[0]
             if is_stored is None:
                 raise requests.precondition_failed_error()
-            body = {"existed": bool(existed), "ttl_remaining": operation.ttl_seconds}
+            existed = None if isinstance(key_count, hiredis.ReplyError) else bool(key_count)
+            body = {"existed": existed, "ttl_remaining": operation.ttl_seconds}
             return json_response(200, body)
         case requests.Delete():
             existed = bool(answers[0][0])

@@ -232,6 +232,16 @@ def test_unauthenticated_http_request_bodies_are_not_buffered(
         assert password_protected_pair.first.rss_bytes() - before < 10_000_000
 
 
+def test_batch_without_a_password_runs_no_commands(password_protected_pair: NodePair) -> None:
+    body = json.dumps({"keys": ["k"] * 1000}).encode()
+    with closing(HTTPConnection("127.0.0.1", password_protected_pair.port, timeout=60)) as http:
+        headers = {"Content-Type": "application/json"}
+        assert _http_request(http, "POST", "/cache/batch", body, headers)[0] == 401
+        with client_of(password_protected_pair.first) as admin:
+            admin.call("AUTH", "secret")
+            assert b" cmd=pttl " not in admin.call("CLIENT", "LIST").text
+
+
 def test_idle_unauthenticated_http_connections_are_evicted_for_new_ones(
     password_protected_pair: NodePair, http: HTTPConnection
 ) -> None:

@@ -16,7 +16,7 @@ from ...cluster_client.channel import Command, Reply, encode
 from ...cluster_client.node_login import UnknownUserError
 from ...dispatch.parts import NodeParts
 from ...dispatch.session import Session
-from ...errors import WRONG_PASSWORD
+from ...errors import NO_AUTH, WRONG_PASSWORD
 from ...http import requests
 from ...http.conversation import HttpError, Response
 from ...http.dispatch import HttpDispatch
@@ -107,6 +107,9 @@ class OperationRunner:
 
     def _log_in(self, session: Session, credentials: Credentials | None) -> Generator[None, bytes]:
         """Change the user of the session; raises HttpError."""
+        if credentials is None and not self._machine.accounts.allows_passwordless_login:
+            # Otherwise, a batch would run thousands of commands, only to have each one rejected.
+            raise http_error_from_reply(NO_AUTH.text.decode())
         self.node_links.close()
         self.node_links = HttpNodeLinks(self._machine.parts, self._get_tls_contexts)
         self.credentials = None

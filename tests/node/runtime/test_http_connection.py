@@ -47,6 +47,24 @@ def test_pipelined_http_requests_are_answered_in_one_pass(client: FakeHttpClient
     ]
 
 
+def test_put_succeeds_for_user_who_can_only_set(client: FakeHttpClient) -> None:
+    client.node.call("ACL", "SETUSER", "ann", "on", ">pw", "~*", "+exists")
+    put = _request(b"PUT", b"Authorization: Basic YW5uOnB3\r\n", b"v")  # ann:pw
+    assert client.send(put).startswith(b"HTTP/1.1 403 ")
+    assert client.node.call("GET", "k") is None
+    client.node.call("ACL", "SETUSER", "ann", "-exists", "+set")
+    response = client.send(put)
+    assert response.startswith(b"HTTP/1.1 200 ")
+    assert response.endswith(b'{"existed": null, "ttl_remaining": null}\n')
+    assert client.node.call("GET", "k") == b"v"
+
+
+def test_refused_connection_gets_only_one_response_to_invalid_requests() -> None:
+    client = FakeHttpClient(MemoryNode(), http_error_from_reply("DENIED protected mode"))
+    invalid = _request(extra_headers=b"Origin: http://other.example\r\n")
+    assert client.send(invalid * 10).count(b"HTTP/1.1 ") == 1
+
+
 def test_every_cross_origin_request_on_connection_gets_403(client: FakeHttpClient) -> None:
     assert client.send(_request()).startswith(b"HTTP/1.1 200 ")
     for _ in range(3):
