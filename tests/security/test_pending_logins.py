@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from clustrio import Server
+from clustrio.node.dispatch.holds import RequestHolds
 from clustrio.node.memory import pending_logins
 from clustrio.node.runtime.clients import dataplane, login_queue
 from clustrio.node.runtime.clients.dataplane import DataPlane
@@ -220,6 +221,50 @@ def test_successful_logins_do_not_consume_unauthenticated_time_budget(
         assert (
             port.connect(b"AUTH secret\r\n" + b"PING\r\n" * 50).read_available().startswith(b"+OK")
         )
+
+
+def _pause_with_pending_login(port: ClientPortHarness) -> SocketPairClient:
+    """Return a client whose failing logins will continue when the pause ends."""
+    port.node.call("CLIENT", "PAUSE", 1000, "ALL")
+    client = port.connect(b"AUTH wrong\r\n" * 20)
+    assert client.session.is_blocked
+    return client
+
+
+def test_requests_that_continue_after_pause_wait_for_their_turn(
+    port: ClientPortHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = _pause_with_pending_login(port)
+    monkeypatch.setattr(login_queue, "_CPU_ALLOWANCE_NS", 0)
+    port.node.machine.parts[RequestHolds].resume("client")
+    port.plane.flush_woken_clients()
+    assert client.read_available() == b""
+    port.run_turns()
+    assert client.read_available().count(b"-WRONGPASS") == 20
+
+
+def test_requests_that_continue_after_pause_consume_time_budget(port: ClientPortHarness) -> None:
+    client = _pause_with_pending_login(port)
+    queue = port.plane._resp_login_queue
+    spent_ns = queue._spent_cpu_ns
+    port.node.machine.parts[RequestHolds].resume("client")
+    port.plane.flush_woken_clients()
+    assert client.read_available().count(b"-WRONGPASS") == 20
+    assert queue._spent_cpu_ns > spent_ns
+
+
+@pytest.mark.parametrize(("step_ms", "waiting_periods"), [(4, 0), (72, 14), (60_000, 20)])
+def test_long_step_consumes_time_budget_of_later_periods(
+    port: ClientPortHarness, step_ms: int, waiting_periods: int
+) -> None:
+    queue = port.plane._resp_login_queue
+    now_ns = 0
+    queue.timer = lambda: now_ns
+    assert not queue.is_allowance_spent()
+    queue.charge_cpu_time(-step_ms * 1_000_000)
+    while queue.is_allowance_spent():
+        now_ns += 100_000_000
+    assert now_ns == waiting_periods * 100_000_000
 
 
 def test_idle_connections_do_not_lock_out_clients_at_maxclients(

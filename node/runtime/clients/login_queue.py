@@ -3,7 +3,8 @@
 A port serves such clients immediately until they have used up a small allowance, to which requests
 that log in successfully don't count. After that, the node stops reading from them, and they take
 turns in a chore. They then only get idle time and a small share of a busy node's time, in steps
-that are short enough not to delay other clients.
+that are short enough not to delay other clients. This includes the requests that continue after a
+wait, such as CLIENT PAUSE.
 
 Nobody is rejected for lack of time, because a client with valid credentials looks like any other
 until its request has been read. `memory/pending_logins.py` limits their memory.
@@ -25,6 +26,9 @@ from .scheduler import Scheduler
 #: Clients are served immediately for `_CPU_ALLOWANCE_NS` in each period.
 _ALLOWANCE_PERIOD_NS: Final = 100_000_000
 _CPU_ALLOWANCE_NS: Final = 5_000_000
+#: A step that takes longer uses up the allowance of later periods too, up to this total. The limit
+#: exists because the time includes any suspension of the process.
+_SPENT_CPU_MAX_NS: Final = 20 * _CPU_ALLOWANCE_NS
 #: The share of a busy node's time for clients that wait for their turn.
 _WAITING_CLIENTS_CPU_SHARE: Final = 0.1
 #: This is far above `maxclients`, because more attackers must not earn a larger share.
@@ -103,8 +107,10 @@ class LoginQueue:
         """Return whether clients have to wait for their turn."""
         now_ns = self.timer()
         if now_ns >= self._allowance_period_ends_ns:
+            periods = 1 + (now_ns - self._allowance_period_ends_ns) // _ALLOWANCE_PERIOD_NS
             self._allowance_period_ends_ns = now_ns + _ALLOWANCE_PERIOD_NS
-            self._spent_cpu_ns = 0
+            spent_ns = min(self._spent_cpu_ns, _SPENT_CPU_MAX_NS)
+            self._spent_cpu_ns = max(0, spent_ns - periods * _CPU_ALLOWANCE_NS)
         # An operator must be able to log in and kill a busy script.
         return self._spent_cpu_ns >= _CPU_ALLOWANCE_NS and not self._is_in_long_command()
 
@@ -155,12 +161,18 @@ class _LoginThrottle:
     def _is_new_client(self) -> bool:
         return self._received_bytes < _NEW_CLIENT_MAX_INPUT_BYTES
 
+    def _has_work_left(self, session: Session) -> bool:
+        return bool(self._pending_input) or session.has_runnable_requests
+
     def take_turn(self, is_time_up: Callable[[], bool]) -> None:
         """Process the input that is left over, or else read new input."""
+        connection = self._connection
         self._is_turn_over = is_time_up
         try:
             self._queue.serve_poller_events(
-                [] if self._pending_input else [(self._connection.descriptor, READABLE)]
+                []
+                if self._has_work_left(connection.session)
+                else [(connection.descriptor, READABLE)]
             )
         finally:
             self._is_turn_over = None
@@ -174,8 +186,7 @@ class _LoginThrottle:
         queue = self._queue
         if self._is_turn_over is not None or not session.awaits_login:
             return self._original_receive(min(size, _READ_BYTES))
-        if session.current_wait is None and queue.is_allowance_spent():
-            queue.enqueue(session, self, is_new=self._is_new_client)
+        self._enqueue_if_allowance_is_spent(session)
         if isinstance(session.current_wait, _QueuedClientWaitState):
             raise BlockingIOError
         started_ns = queue.timer()
@@ -196,9 +207,13 @@ class _LoginThrottle:
 
     def run_backlog(self, session: Session) -> bytes:
         """Continue after a wait, unless it isn't the client's turn yet."""
+        if self._is_turn_over is None and session.awaits_login and self._has_work_left(session):
+            self._enqueue_if_allowance_is_spent(session)
         if isinstance(session.current_wait, _QueuedClientWaitState):
             return NO_REPLY
+        started_ns = self._queue.timer()
         reply = self._original_handler.run_backlog(session)
+        self._charge_step(session, started_ns)
         return reply + self._process_pending_input(session) if self._pending_input else reply
 
     def disconnect_client(self, session: Session) -> None:
@@ -235,9 +250,17 @@ class _LoginThrottle:
         found = _MATCH_NEXT_64_LINES(self._pending_input)
         chunk = self._take_pending_input(len(self._pending_input) if found is None else found.end())
         reply = self._original_handler.process_input(session, chunk)
+        self._charge_step(session, started_ns)
+        return reply
+
+    def _enqueue_if_allowance_is_spent(self, session: Session) -> None:
+        if session.current_wait is None and self._queue.is_allowance_spent():
+            self._queue.enqueue(session, self, is_new=self._is_new_client)
+
+    def _charge_step(self, session: Session, started_ns: int) -> None:
+        """Charge a step, unless it has logged the client in, or the chore has paid for it."""
         if self._is_turn_over is None and session.awaits_login:
             self._queue.charge_cpu_time(started_ns)
-        return reply
 
     def _take_pending_input(self, size: int) -> bytes:
         data = bytes(self._pending_input[:size])
