@@ -20,8 +20,8 @@ PostponeCheck = Callable[[Session, Command, list[bytes]], bool]
 #: Forwards a request to another node and parks the session. Returns False if the request must first
 #: be queued in a transaction.
 ForwardFunction = Callable[[Session, Command, list[bytes]], bool]
-#: Called with each executed request.
-MonitorCallback = Callable[[Session, list[bytes]], None]
+#: Called with each executed request, and the `full_name` of its command.
+MonitorCallback = Callable[[Session, str, list[bytes]], None]
 HotkeysCostCallback = Callable[[Command, list[bytes], int, bytes], None]
 
 #: The bits of `Gate.slot_permissions`. Without any, the gate routes all requests for the slot.

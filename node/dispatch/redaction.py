@@ -15,9 +15,14 @@ _MIGRATE_SECRET_ARG_COUNTS: Final = {b"AUTH": 1, b"AUTH2": 2}
 _MIGRATE_FIRST_OPTION_INDEX: Final = 6
 
 
-def redact_request(args: Sequence[bytes], is_sensitive: Callable[[str], bool]) -> Sequence[bytes]:
-    """Return the request with secrets redacted. `is_sensitive` detects secret directives."""
-    finder = _SECRET_FINDERS.get(args[0].upper())
+def redact_request(
+    name: str, args: Sequence[bytes], is_sensitive: Callable[[str], bool]
+) -> Sequence[bytes]:
+    """Return the request with secrets redacted. `is_sensitive` detects secret directives.
+
+    `name` is the command's `full_name`, which `rename-command` doesn't change.
+    """
+    finder = _SECRET_FINDERS.get(name.partition("|")[0])
     if finder is None:
         return args
     secret_indexes = finder(args, is_sensitive)
@@ -32,7 +37,7 @@ def _secret_indexes_in_hello(
     args: Sequence[bytes], is_sensitive: Callable[[str], bool]
 ) -> set[int]:
     indexes: set[int] = set()
-    index = 2
+    index = 1  # The protocol version may be missing by mistake.
     while index < len(args):
         if args[index].upper() == b"AUTH":
             indexes |= {index + 1, index + 2}
@@ -72,9 +77,9 @@ def _secret_indexes_in_config(
 
 
 _SECRET_FINDERS: Final = {
-    b"AUTH": _secret_indexes_in_auth,
-    b"HELLO": _secret_indexes_in_hello,
-    b"MIGRATE": _secret_indexes_in_migrate,
-    b"ACL": _secret_indexes_in_acl,
-    b"CONFIG": _secret_indexes_in_config,
+    "auth": _secret_indexes_in_auth,
+    "hello": _secret_indexes_in_hello,
+    "migrate": _secret_indexes_in_migrate,
+    "acl": _secret_indexes_in_acl,
+    "config": _secret_indexes_in_config,
 }

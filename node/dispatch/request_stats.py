@@ -86,17 +86,17 @@ class CommandLog:
         self._entries = deque(islice(self._entries, length), maxlen=length)
 
     def record(
-        self, now_ms: int, duration_or_size: int, args: list[bytes], session: CommandSender
+        self, now_ms: int, amount: int, name: str, args: list[bytes], session: CommandSender
     ) -> bool:
-        """Add a command to the log. Return False if the log's maximum length is 0."""
+        """Add a command with its duration or size. Return False if the maximum length is 0."""
         if not self._entries.maxlen:
             # As in Redis, this doesn't use up an ID.
             return False
         entry = LogEntry(
             self._next_id,
             now_ms // 1000,
-            duration_or_size,
-            self._truncate_args(redact_request(args, self._is_sensitive)),
+            amount,
+            self._truncate_args(redact_request(name, args, self._is_sensitive)),
             session.address.encode(),
             session.name,
         )
@@ -207,7 +207,7 @@ class RequestStats:
             return
         if is_slow and Flag.SKIP_SLOWLOG not in command.flags:
             microseconds = nanoseconds // 1000
-            if slow.record(self._clock.now_ms, microseconds, args, session):
+            if slow.record(self._clock.now_ms, microseconds, command.full_name, args, session):
                 self.slow_count += 1
                 self.slow_total_us += microseconds
                 self.slowest_us = max(self.slowest_us, microseconds)
@@ -229,7 +229,7 @@ class RequestStats:
             (self.large_reply_log, len(reply)),
         ):
             if 0 <= log.threshold <= size_bytes:
-                log.record(now_ms, size_bytes, args, session)
+                log.record(now_ms, size_bytes, command.full_name, args, session)
 
 
 def encoded_request_size(args: Sequence[bytes]) -> int:

@@ -202,3 +202,12 @@ def test_monitor_client_is_woken_once_per_pipeline() -> None:
 def test_client_info_shows_flag_o_for_monitor_client() -> None:
     _, monitor_client = node_with_monitor()
     assert b" flags=O " in monitor_client.send(("CLIENT", "INFO"))[0]
+
+
+def test_monitor_redacts_secrets_of_renamed_command() -> None:
+    node = MemoryNode(rename_command="auth login")
+    monitor_client = node.connect()
+    monitor_client.call("MONITOR")
+    node.call("LOGIN", "default", "secret")
+    (line,) = take_monitor_lines(monitor_client)
+    assert line.endswith('"LOGIN" "(redacted)" "(redacted)"')

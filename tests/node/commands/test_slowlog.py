@@ -75,6 +75,7 @@ def test_slowlog_truncates_long_arguments_and_argument_lists() -> None:
         ("AUTH user password", "AUTH (redacted) (redacted)"),
         ("HELLO 3 AUTH default x SETNAME me", "HELLO 3 AUTH (redacted) (redacted) SETNAME me"),
         ("HELLO 3 AUTH", "HELLO 3 AUTH"),
+        ("HELLO AUTH default x", "HELLO AUTH (redacted) (redacted)"),
         ("config set hz 10 requirepass x", "config set hz 10 requirepass (redacted)"),
         ("config get requirepass", "config get requirepass"),
         ("ACL SETUSER me >pw", "ACL SETUSER (redacted) (redacted)"),
@@ -94,7 +95,7 @@ def test_slowlog_redacts_credentials(request_: str, shown: str) -> None:
     node = MemoryNode()
     args = [arg.encode() for arg in request_.split()]
     log = node.machine.parts[RequestStats].slow_log
-    log.record(START_MS, 1, args, node.session)
+    log.record(START_MS, 1, request_.split()[0].lower(), args, node.session)
     (entry,) = log.newest(1)
     assert b" ".join(entry.args).decode() == shown
 

@@ -164,6 +164,12 @@ def test_subcommands_of_renamed_container_use_its_new_name() -> None:
     assert node.call("COMMAND", "INFO", "cfg|get")[0][0] == b"config|get"
 
 
+def test_secrets_of_renamed_command_are_redacted() -> None:
+    node = MemoryNode(rename_command="config cfg", slowlog_log_slower_than="0")
+    node.call("cfg", "set", "masterauth", "secret")
+    assert node.call("SLOWLOG", "GET", 1)[0][3] == [b"cfg", b"set", b"masterauth", b"(redacted)"]
+
+
 def test_command_renamed_to_empty_string_is_removed() -> None:
     count = MemoryNode().call("COMMAND", "COUNT")
     node = MemoryNode(rename_command='get ""')
