@@ -76,6 +76,7 @@ KNOWN_CVES: Final[dict[str, str]] = {
     "redis-8.10.1-top-k": "RESTORE accepts a corrupt top-k sketch",
     "redis-8.10.2-attributes": "deeply nested vector attributes overflow the stack",
     "redis-8.10.2-field-name": "a long name of a vector field overflows a buffer",
+    "redis-8.10.5-deleted-user": "a deleted user's transaction goes on as the default user",
     "valkey#3801": "COPY writes to a database that the ACL forbids",
     "valkey#3921": "RESTORE accepts a score that is NaN",
 }
