@@ -15,6 +15,7 @@ IP_ALPHABET: Final = HOSTNAME_ALPHABET + b":_%"
 AUX_FIELD_ALPHABET: Final = HOSTNAME_ALPHABET + b"_/"
 #: Labels that are separated by dots. Underscores aren't standard, but Docker's names contain them.
 _HOSTNAME_PATTERN: Final = re.compile(r"(\w[\w-]{0,62}(\.|\Z))+", re.ASCII)
+_LOOPBACK_HOST_PATTERN: Final = re.compile(r"127(?:\.\d++)++|::1|(?i:localhost)")
 
 
 class Address(NamedTuple):
@@ -38,4 +39,4 @@ def is_hostname(text: str) -> bool:
 
 def is_loopback_host(host: str) -> bool:
     """Return whether a host refers to whichever machine uses it."""
-    return host.lower() in ("localhost", "::1") or bool(re.fullmatch(r"127(\.\d+)+", host))
+    return _LOOPBACK_HOST_PATTERN.fullmatch(host) is not None

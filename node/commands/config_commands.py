@@ -16,7 +16,6 @@ from ..info.traffic import TrafficStats
 from ..persistence.loading import LoadingState
 from ..resp.encoder import OK
 from .container_commands import declare_container_command
-from .privileges import is_local_client
 
 _SUBCOMMAND_FLAGS = "admin noscript loading stale"
 
@@ -47,7 +46,7 @@ def config_set(session: Session, args: list[bytes], loading: LoadingState) -> by
     pairs = [*map(decode_lossless, args[2:])]
     config.set(
         zip(pairs[::2], pairs[1::2], strict=True),
-        is_local=is_local_client(session),
+        is_local=session.is_local,
         is_loading=session.context.clock.is_loading_data or loading.is_async_loading,
     )
     for warning in config.warnings:

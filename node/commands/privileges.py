@@ -4,15 +4,9 @@ from ..dispatch.session import Session
 from ..errors import CommandError
 
 
-def is_local_client(session: Session) -> bool:
-    """Return whether the client is connected via loopback or a Unix socket."""
-    address = session.address
-    return address.startswith(("127.", "[::1]:")) or address.endswith(":0")
-
-
 def require_command_enabled(session: Session, name: str, setting: str) -> None:
     """Raise an error unless the command's `enable-*-command` setting allows this client."""
-    if setting == "yes" or (setting == "local" and is_local_client(session)):
+    if setting == "yes" or (setting == "local" and session.is_local):
         return
     directive = f"enable-{name.lower()}-command"
     raise CommandError(

@@ -11,7 +11,12 @@ from ..config.syntax import encode_lossless
 from ..machine import Machine
 from ..platforms import polling, sockets
 from .clients.dataplane import DataPlane
-from .clients.listeners import HTTP_CONNECTIONS_MAX, CannotListenError, open_tcp_listeners
+from .clients.listeners import (
+    HTTP_CONNECTIONS_MAX,
+    AdmissionCheck,
+    CannotListenError,
+    open_tcp_listeners,
+)
 from .system.config_files import DiskFiles, replace_file
 from .system.log import RedisLog
 
@@ -51,7 +56,7 @@ class LiveSettings:
         plane: DataPlane,
         log: RedisLog,
         listeners: list[sockets.Socket],
-        admit: Callable[[sockets.Socket], str | None],
+        admit: AdmissionCheck,
     ) -> None:
         self._plane = plane
         self._log = log

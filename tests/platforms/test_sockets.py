@@ -58,7 +58,7 @@ def test_port_can_be_reopened_while_it_has_connections() -> None:
     with sockets.listen_tcp(HOST, 0, 1) as first:
         port = first.getsockname()[1]
         client = sockets.connect_blocking(HOST, port, timeout_s=60)
-        accepted = sockets.accept(first, socket.AF_INET)
+        accepted, _ = sockets.accept(first, socket.AF_INET)
     with client, accepted:
         sockets.listen_tcp(HOST, port, 1).close()
 
@@ -67,7 +67,7 @@ async def test_tcp_connect_succeeds_while_listening_and_is_refused_afterward() -
     with sockets.listen_tcp(HOST, 0, 1) as listener:
         port = listener.getsockname()[1]
         async with await sockets.connect(HOST, port, HOST) as stream:
-            with sockets.accept(listener, socket.AF_INET) as accepted:
+            with sockets.accept(listener, socket.AF_INET)[0] as accepted:
                 sockets.set_tcp_options(accepted, 300)
                 assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
                 assert accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)

@@ -163,6 +163,7 @@ class MemoryClient:
     def __init__(self, machine: Machine, address: str) -> None:
         self.machine = machine
         self.session: Session = machine.connect_client(address, "127.0.0.1:6379")
+        self.session.is_local = True
 
     def call(self, *args: CommandArg) -> DecodedReply:
         """Send one command; return its reply."""

@@ -76,6 +76,7 @@ class InProcessLink:
         session.set_user(account or client.acl_user, is_authenticated=client.authenticated)
         session.name = FORWARDER_CLIENT_NAME
         session.db = client.db
+        session.is_local = client.is_local
         session.start_feature(ClusterAwareClient())
         session.uses_tls = session.context.config.tls_cluster
         session.last_write_offset = max(session.last_write_offset, client.last_write_offset)

@@ -21,7 +21,7 @@ from ..system.log import RedisLog
 from ..system.reloading import CredentialError, CredentialReloader
 from ..system.tls import TlsContexts, TlsSocket
 from .dataplane import DataPlane
-from .listeners import CannotListenError, open_tcp_listeners
+from .listeners import AdmissionCheck, CannotListenError, Peer, open_tcp_listeners
 from .login_queue import drop_stalled_login
 from .tls_handshakes import TlsHandshakeQueue
 
@@ -38,9 +38,7 @@ _TLS_CONTEXT_DIRECTIVES: Final = (
 class TlsServer:
     """The TLS port and the TLS settings of one server."""
 
-    def __init__(
-        self, plane: DataPlane, log: RedisLog, admit: Callable[[sockets.Socket], str | None]
-    ) -> None:
+    def __init__(self, plane: DataPlane, log: RedisLog, admit: AdmissionCheck) -> None:
         self._plane = plane
         self._machine = plane.machine
         self._log = log
@@ -186,10 +184,12 @@ class TlsServer:
     def _start_accepting(self) -> None:
         for listener in self._listeners:
             # A client can only be sent the reason for a rejection after its handshake.
-            self._plane.listen(listener, lambda _: None, self._accept)
+            self._plane.listen(listener, lambda *_: None, self._accept)
 
-    def _accept(self, peer: sockets.Socket) -> None:
-        self.start_handshake(self.handshake_queue, peer, self._register_client)
+    def _accept(self, client: sockets.Socket, peer: Peer) -> None:
+        self.start_handshake(
+            self.handshake_queue, client, partial(self._register_client, peer=peer)
+        )
 
     def start_handshake(
         self,
@@ -217,15 +217,15 @@ class TlsServer:
     def _log_handshake_failure(self, failure: OSError) -> None:
         self._log.verbose(f"Error accepting a client connection: {failure}")
 
-    def _register_client(self, client: TlsSocket) -> None:
+    def _register_client(self, client: TlsSocket, peer: Peer) -> None:
         """Register the peer as a client, or reject it with an error."""
-        rejection = self._admission_check(client)
+        rejection = self._admission_check(client, peer)
         if rejection is not None:
             self._machine.parts[RequestStats].connections_rejected += 1
             with client, contextlib.suppress(OSError):
                 client.send(rejection.encode())
             return
-        session = self._plane.add_client(client)
+        session = self._plane.add_client(client, peer)
         session.uses_tls = True
         self._machine.parts[PendingLogins].resp_port_logins.add_tls_client(session)
         self._plane.flush_woken_clients()

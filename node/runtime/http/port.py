@@ -1,6 +1,6 @@
 """The HTTP port: accepts connections, which the data plane then serves."""
 
-from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import trio
@@ -12,7 +12,7 @@ from ...platforms import sockets
 from ...platforms.polling import READABLE
 from ..clients.containment import ClientTasks
 from ..clients.dataplane import DataPlane
-from ..clients.listeners import HTTP_CONNECTIONS_MAX, open_tcp_listeners
+from ..clients.listeners import HTTP_CONNECTIONS_MAX, AdmissionCheck, Peer, open_tcp_listeners
 from ..clients.tls_listener import TlsServer
 from ..system.log import RedisLog
 from ..system.tls import TlsSocket
@@ -26,7 +26,7 @@ _ACCEPT_BATCH_SIZE: Final = 16
 _HANDSHAKES_MAX: Final = 2 * HTTP_CONNECTIONS_MAX
 
 
-def _admit_all(_: sockets.Socket) -> None:
+def _admit_all(client: sockets.Socket, peer: Peer) -> None:
     """Accept every connection, so that rejected clients get an HTTP error response."""
 
 
@@ -37,7 +37,7 @@ class HttpPort:
         self,
         plane: DataPlane,
         log: RedisLog,
-        admit: Callable[[sockets.Socket], str | None],
+        admit: AdmissionCheck,
         tls: TlsServer,
     ) -> None:
         self._plane = plane
@@ -81,11 +81,12 @@ class HttpPort:
         for session, connection in list(self._connections.items()):
             connection.enforce_timeouts(session)
 
-    def _accept(self, client: sockets.Socket) -> None:
+    def _accept(self, client: sockets.Socket, peer: Peer) -> None:
         if self._plane.machine.config.tls_http:
-            self._tls.start_handshake(self._tls_handshake_queue, client, self._add_connection)
+            on_done = partial(self._add_connection, peer=peer)
+            self._tls.start_handshake(self._tls_handshake_queue, client, on_done)
         else:
-            self._add_connection(client)
+            self._add_connection(client, peer)
 
     def _connections_past_grace(self) -> list[tuple[Session, HttpConnection]]:
         """Return all connections except new ones that haven't had time to authenticate."""
@@ -121,9 +122,9 @@ class HttpPort:
                 self._plane.close_connection(session.transport)
         return not is_full
 
-    def _add_connection(self, client: sockets.Socket) -> None:
+    def _add_connection(self, client: sockets.Socket, peer: Peer) -> None:
         plane = self._plane
-        text = self._admission_check(client)
+        text = self._admission_check(client, peer)
         if not self._close_idlest_if_full():
             text = "BUSY there are too many HTTP requests"
         refusal = None if text is None else http_error_from_reply(text.strip().removeprefix("-"))
@@ -134,7 +135,7 @@ class HttpPort:
             maybe_contexts=self._tls.maybe_bus_contexts,
             on_disconnect=self._connections.pop,
         )
-        session = plane.add_client(client, connection)
+        session = plane.add_client(client, peer, connection)
         self._connections[session] = connection
         self._ticker.update()
         if isinstance(client, TlsSocket):

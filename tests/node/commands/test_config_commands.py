@@ -51,21 +51,14 @@ def test_config_set_accepts_binary_value() -> None:
 
 
 @pytest.mark.parametrize(
-    ("setting", "address", "allowed"),
-    [
-        ("no", "127.0.0.1:1", False),
-        ("local", "127.0.0.1:1", True),
-        ("local", "[::1]:1", True),
-        ("local", "/tmp/socket:0", True),
-        ("local", "10.0.0.1:1", False),
-        ("yes", "10.0.0.1:1", True),
-    ],
+    ("setting", "is_local", "allowed"),
+    [("no", True, False), ("local", True, True), ("local", False, False), ("yes", False, True)],
 )
 def test_enable_protected_configs_restricts_config_set_by_client_address(
-    setting: str, address: str, allowed: bool
+    setting: str, is_local: bool, allowed: bool
 ) -> None:
     node = MemoryNode(enable_protected_configs=setting)
-    node.session.address = address
+    node.session.is_local = is_local
     reply = node.call("CONFIG", "SET", "dbfilename", "other.rdb")
     assert (reply == "OK") is allowed
 

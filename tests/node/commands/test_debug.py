@@ -13,22 +13,14 @@ def debug_node(**settings: str | int) -> MemoryNode:
 
 
 @pytest.mark.parametrize(
-    ("setting", "address", "allowed"),
-    [
-        ("no", "127.0.0.1:1", False),
-        ("local", "127.0.0.1:1", True),
-        ("local", "[::1]:1", True),
-        ("local", "relative/socket:0", True),
-        ("local", "10.1.2.3:1", False),
-        ("local", "[2001:db8::1]:1", False),
-        ("yes", "10.1.2.3:1", True),
-    ],
+    ("setting", "is_local", "allowed"),
+    [("no", True, False), ("local", True, True), ("local", False, False), ("yes", False, True)],
 )
 def test_enable_debug_command_restricts_debug_by_client_address(
-    setting: str, address: str, allowed: bool
+    setting: str, is_local: bool, allowed: bool
 ) -> None:
     node = MemoryNode(enable_debug_command=setting)
-    node.session.address = address
+    node.session.is_local = is_local
     reply = node.call("DEBUG", "STRUCTSIZE")
     assert isinstance(reply, Failure) is not allowed
 

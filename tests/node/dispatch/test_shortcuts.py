@@ -147,7 +147,7 @@ def _send_http_request(scenario: ObstacleScenario, request: bytes) -> bytes:
         on_disconnect=id,
         maybe_contexts=lambda: None,
     )
-    scenario.session = plane.add_client(ours, service)
+    scenario.session = plane.add_client(ours, handler=service)
 
     def exchange(start: bytes) -> bytes:
         theirs.sendall(start + b" HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n")

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from clustrio.node.dispatch.request_stats import RequestStats
+from clustrio.node.runtime.clients import listeners
 from clustrio.node.runtime.cluster.bus import UNIDENTIFIED_LINKS_MAX
 from clustrio.node.runtime.live_settings import (
     RESERVED_DESCRIPTORS,
@@ -207,7 +208,7 @@ async def test_protected_mode_and_requirepass_apply_only_to_new_connections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Make every client appear to be remote.
-    monkeypatch.setattr("clustrio.node.runtime.server.is_loopback", lambda client: False)
+    monkeypatch.setattr(listeners, "Peer", lambda *_, **__: listeners.UNKNOWN_PEER)
     async with running_server(tmp_path, "protected-mode no"), await connect(tmp_path) as early:
         assert await config_set(early, "protected-mode", "yes") == b"+OK\r\n"
         async with await connect(tmp_path) as denied:

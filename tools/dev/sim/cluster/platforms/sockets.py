@@ -66,8 +66,9 @@ def listen_tcp(host: str, port: int, backlog: int) -> Socket:
     return listener
 
 
-def accept(listener: Socket, family: int) -> Socket:
-    return listener.accept()
+def accept(listener: Socket, family: int) -> tuple[Socket, object]:
+    accepted = listener.accept()
+    return accepted, accepted.remote_address
 
 
 async def accept_next(listener: trio.socket.SocketType) -> trio.socket.SocketType:
