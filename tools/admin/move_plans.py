@@ -24,12 +24,20 @@ def slots_by_node_pair(moves: Sequence[SlotMove]) -> dict[tuple[str, str], SlotS
 
 
 def show_moves(cluster: Cluster, moves: Sequence[SlotMove], screen: CommandOutput) -> None:
-    """Print one line for each pair of source and target."""
+    """Print one line for each pair of source and target, and warn of unprotected targets."""
     for (source_id, target_id), slots in slots_by_node_pair(moves).items():
         source, target = cluster.member_by_id(source_id), cluster.member_by_id(target_id)
         screen.print_result(
             f"{source.name} -> {target.name}: {format_count(len(slots), 'slot')} ({slots.text()})"
         )
+    # A cluster without any replicas is presumably meant to be that way.
+    if any(cluster.replicas_of(node) for node in cluster.primaries if node.nodes_line.slots):
+        for target in map(cluster.member_by_id, dict.fromkeys(move.target_id for move in moves)):
+            if not cluster.replicas_of(target):
+                screen.warn(
+                    f"{target.name} has no replica, unlike other shards, so its slots can't fail "
+                    f"over; add one with: {cluster.add_node_command_line(target)}"
+                )
 
 
 def planned_moves_json(cluster: Cluster, moves: Sequence[SlotMove]) -> list[Json]:

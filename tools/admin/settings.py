@@ -7,7 +7,7 @@ can't change. It also ignores a size that is `auto` on both nodes, which copying
 """
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from attrs import frozen
@@ -16,9 +16,10 @@ from ...node.config.declarations import DIRECTIVES
 from ...node.config.directive import Trait
 from ..common.wire import Reply
 from .connection import Connection
-from .failures import ReplyError
+from .failures import AdminError, ReplyError
 
 COMPARED_KINDS: Final = ("user", "setting", "function")
+_NO_FILE_ERRORS: Final = ("not configured to use an ACL file", "running without a config file")
 #: Node-specific settings. `requirepass` is compared as part of the default user instead.
 _NODE_SPECIFIC_SETTINGS: Final = re.compile(
     r"(tls-)?port|bind|bind-source-addr|dir|dbfilename|(cluster|replica|slave)-announce-.*"
@@ -154,3 +155,30 @@ def find_differences(expected: ClusterWideConfig, found: ClusterWideConfig) -> l
             if reference.get(name) != own.get(name)
         ]
     return different
+
+
+def save_changes(connection: Connection, kinds: Collection[str]) -> bool:
+    """Save a node's changes of some `COMPARED_KINDS`, and return whether it has files for them.
+
+    Raise AdminError if the node has such a file, but can't write it.
+    """
+    # Without an ACL file, users are stored in the configuration file.
+    has_unsaved_users = "user" in kinds and not _save_file(connection, "ACL", "SAVE")
+    if has_unsaved_users or "setting" in kinds:
+        return _save_file(connection, "CONFIG", "REWRITE")
+    return True
+
+
+def _save_file(connection: Connection, *command: str) -> bool:
+    try:
+        connection.call(*command)
+    except ReplyError as refused:
+        if any(text in refused.reply for text in _NO_FILE_ERRORS):
+            return False
+        raise AdminError(
+            f"a restart of {connection.address} would undo the change, because "
+            f"{' '.join(command)} failed: {refused.reply}",
+            "make the change in its file by hand, or fix the cause and run: "
+            f"{connection.hint_cli_command_line(*command)}",
+        ) from None
+    return True

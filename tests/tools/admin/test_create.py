@@ -2,6 +2,9 @@
 resuming.
 """
 
+from contextlib import ExitStack
+from pathlib import Path
+
 import pytest
 
 from clustrio.gossip.protocol.messages import MessageType
@@ -10,6 +13,7 @@ from clustrio.tools.local.cluster import LocalCluster, without_relay
 from clustrio.tools.local.node import Node, reports_ok
 
 from ...support.admin_commands import CLUSTER_KINDS, run_admin, unconfigured_nodes
+from ...support.servers import start_clustrio
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
 
@@ -138,3 +142,30 @@ def test_create_with_invalid_arguments_exits_with_code_2(words: tuple[str, ...],
 def test_create_reports_too_few_nodes_before_connecting() -> None:
     refused = run_admin("create", "127.0.0.1:1", "--replicas", 1, "--json").assert_exit_code(1)
     assert "not enough" in str(refused.document["error"])
+
+
+def test_nodes_that_could_not_log_in_to_their_primary_are_refused_unchanged(tmp_path: Path) -> None:
+    secret = tmp_path / "secret"
+    secret.write_text("s" * 32)
+    login = ("--pass", "secret", "--yes", "--timeout", 30)
+    with ExitStack() as stack:
+
+        def start(*options: str) -> str:
+            server = start_clustrio("--cluster-enabled", "yes", "--requirepass", "secret", *options)
+            return f"127.0.0.1:{stack.enter_context(server).port}"
+
+        first, second = start(), start()
+        refused = run_admin("create", first, second, "--replicas", 1, *login).assert_exit_code(1)
+        assert "neither cluster-secret nor masterauth" in refused.err
+        # This also shows that no slots were assigned.
+        run_admin("create", first, *login).assert_exit_code()
+        refused = run_admin("meet", first, second, "--replica", *login).assert_exit_code(1)
+        assert "neither cluster-secret nor masterauth" in refused.err
+        assert "joins" not in refused.out
+        run_admin("meet", first, second, *login).assert_exit_code()
+        refused = run_admin("replicate", first, second, first, *login).assert_exit_code(1)
+        assert "neither cluster-secret nor masterauth" in refused.err
+
+        with_file = [start("--cluster-secret-file", str(secret)) for _ in range(2)]
+        run_admin("create", *with_file, "--replicas", 1, *login).assert_exit_code()
+        assert "credentials" not in run_admin("check", with_file[0], "--pass", "secret").out

@@ -2,16 +2,20 @@
 nodes.
 """
 
+import shutil
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from clustrio.tools.admin.connection import Connection
 from clustrio.tools.admin.settings import Difference, find_differences, read_cluster_wide_config
 from clustrio.tools.common.wire import Reply
+from clustrio.tools.dev.server_process import CLUSTRIO_SERVER_COMMAND, ServerProcess
 from clustrio.tools.local.cluster import LocalCluster
 
-from ...support.admin_commands import CLUSTER_KINDS, new_cluster, run_admin
+from ...support.admin_commands import CLUSTER_KINDS, call_once, new_cluster, run_admin
+from ...support.servers import start_clustrio
 
 _LIBRARY = "#!lua name=stock\nredis.register_function('count', function() return 7 end)"
 
@@ -59,6 +63,32 @@ def test_sync_fixes_user_setting_and_function_differences_found_by_diff(
     assert second.call("FCALL", "count", 0) == 7
     assert second.call("ACL", "DRYRUN", "alice", "GET", "log:1") == b"OK"
     assert second.call("ACL", "GETUSER", "old") is None
+
+
+@pytest.mark.slow
+def test_sync_and_set_timeout_fail_if_a_node_cannot_save_its_file(tmp_path: Path) -> None:
+    config = tmp_path / "etc" / "node.conf"
+    config.parent.mkdir()
+    config.write_text("cluster-enabled yes\n")
+    with (
+        start_clustrio("--cluster-enabled", "yes") as plain,
+        ServerProcess([*CLUSTRIO_SERVER_COMMAND, str(config)], []) as saving,
+    ):
+        first, second = (f"127.0.0.1:{server.port}" for server in (plain, saving))
+        run_admin("create", first, second, "--yes").assert_exit_code()
+        rows = run_admin("set-timeout", first, 9000, "--json").assert_exit_code().document["nodes"]
+        assert [row["saved"] for row in rows] == [False, True]
+
+        # Unlike a read-only directory, this also stops root.
+        shutil.rmtree(config.parent)
+        assert "CONFIG REWRITE" in run_admin("set-timeout", first, 8000).assert_exit_code(1).out
+        call_once(plain.port, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+        failed = run_admin("sync", first, "--yes").assert_exit_code(1)
+        assert "all nodes now match" not in failed.out
+        assert failed.out.endswith(f"-p {saving.port} CONFIG REWRITE\n")
+        # Functions aren't stored in that file.
+        call_once(plain.port, "FUNCTION", "LOAD", _LIBRARY)
+        run_admin("sync", first, "--yes").assert_exit_code()
 
 
 class _ConfigStubConnection(Connection):

@@ -217,3 +217,24 @@ def test_import_copies_or_moves_keys_from_standalone_server(flushed_cluster: Loc
             flushed_cluster.nodes[1].address,
         )
         assert "in cluster mode" in run_admin(*clustered, "--yes").assert_exit_code(1).err
+
+
+def test_new_shard_gets_the_next_replica_and_a_warning_until_then(kind: str) -> None:
+    with (
+        new_cluster(kind, 1, 1, node_timeout_ms=_LONG_NODE_TIMEOUT_MS) as cluster,
+        unconfigured_nodes(kind, 2) as (primary, replica),
+    ):
+        seed = cluster.nodes[0].address
+        moves = [
+            ("rebalance", seed, "--use-empty-primaries", "--dry-run"),
+            ("reshard", seed, "--to", primary.address, "--slots", 1, "--dry-run"),
+        ]
+        run_admin("meet", seed, primary.address).assert_exit_code()
+        for move in moves:
+            assert f"{primary.address} has no replica" in run_admin(*move).assert_exit_code().err
+        # An interrupted run leaves the replica behind as another empty primary.
+        run_admin("meet", seed, replica.address).assert_exit_code()
+        joined = run_admin("meet", seed, replica.address, "--replica", "--json").assert_exit_code()
+        assert joined.document["primary"] == primary.address
+        for move in moves:
+            assert "no replica" not in run_admin(*move).assert_exit_code().err

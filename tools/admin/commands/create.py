@@ -29,6 +29,7 @@ from ..joining import (
     JoinCandidate,
     meet,
     require_can_meet,
+    require_can_replicate,
     require_empty,
     wait_until_nodes_know_each_other,
     wait_until_replica_in_sync,
@@ -90,6 +91,8 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             require_can_meet(other.connection, first.connection, first.connection.address)
         if len({node.node_id for node in nodes.values()}) < len(nodes):
             raise UsageError("two addresses lead to the same node ID: give each node once")
+        for replica in plan.replicas:
+            require_can_replicate(connections[replica.address], connections[replica.primary])
         _print_plan(plan, screen, is_durable=all(map(is_durable_node, connections.values())))
         fields = _plan_to_json(plan)
         if options.dry_run:

@@ -27,6 +27,7 @@ from ..joining import (
     copy_functions,
     meet,
     require_can_meet,
+    require_can_replicate,
     require_empty,
     wait_until_nodes_know_each_other,
     wait_until_replica_in_sync,
@@ -144,6 +145,8 @@ def _add_node(
     else:
         candidate = require_empty(node)
     primary = _choose_primary(cluster, options, node, known) if options.replica else None
+    if primary is not None and primary.is_reachable:
+        require_can_replicate(node, primary.connection)
     role = f"replica of {primary.name}" if primary else "primary without slots"
     if known is not None:
         _require_role_matches_rerun(cluster, known, primary)
@@ -264,8 +267,11 @@ def _choose_primary(
         return cluster.find_primary(options.primary)
     if known is not None and known.nodes_line.primary_id is not None:
         return cluster.find(known.nodes_line.primary_id)
-    candidates = [node for node in cluster.primaries if node.is_reachable and node.nodes_line.slots]
-    if not candidates:
+    candidates = [node for node in cluster.primaries if node.is_reachable]
+    if known is not None and not known.nodes_line.slots:
+        # An interrupted run has left the new node itself among the primaries.
+        candidates = [node for node in candidates if node is not known]
+    if not any(node.nodes_line.slots for node in candidates):
         raise AdminError("no primary with slots is reachable", "start one, then try again")
     return choose_primary_for_replica(cluster, candidates, new)
 

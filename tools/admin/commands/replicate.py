@@ -4,7 +4,7 @@ import argparse
 
 from ...discovery.node_names import NODE_FORMS
 from ..failures import AdminError
-from ..joining import JoinCandidate
+from ..joining import JoinCandidate, require_can_replicate
 from ..options import (
     add_address_argument,
     add_confirmation_options,
@@ -56,6 +56,7 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             )
         if not node.is_primary and cluster.primary_of(node) is not primary:
             require_replica_can_leave(cluster, node, options)
+        require_can_replicate(node.connection, primary.connection)
         screen.print_result(f"{node.name} will replicate {primary.name}")
         fields = {
             "dry_run": options.dry_run,

@@ -3,10 +3,10 @@
 import argparse
 
 from ...common.urls import redact_credentials
-from ..connection import Connection
-from ..failures import AdminError, ReplyError, UsageError
+from ..failures import AdminError, UsageError
 from ..options import add_address_argument, open_cluster
 from ..screen import CommandOutput, CommandResult, Json
+from ..settings import save_changes
 
 _TIMEOUT_MIN_MS = 100
 
@@ -34,25 +34,17 @@ def run(options: argparse.Namespace, screen: CommandOutput) -> CommandResult:
             is_saved = False
             try:
                 node.connection.call("CONFIG", "SET", "cluster-node-timeout", text)
-                is_saved = _try_config_rewrite(node.connection)
+                is_saved = save_changes(node.connection, ["setting"])
             except AdminError as refused:
                 failure = refused.text
                 is_ok = False
-            save_warning = (
-                "" if is_saved else ", but the setting could not be saved to a configuration file"
-            )
+            save_warning = "" if is_saved else ", until it restarts: it has no configuration file"
             screen.print_result(
                 failure or f"{node.name}: {text} ms{save_warning}", "red" if failure else ""
             )
             rows.append({"address": node.name, "error": failure, "saved": is_saved})
     if not is_ok:
-        screen.print_result("next: restart or remove the nodes that failed, then run this again")
+        screen.print_result(
+            "next: repair, restart or remove the nodes that failed, then run this again"
+        )
     return CommandResult(is_ok, {"timeout_ms": int(text), "nodes": rows})
-
-
-def _try_config_rewrite(connection: Connection) -> bool:
-    try:
-        connection.call("CONFIG", "REWRITE")
-    except ReplyError:
-        return False
-    return True

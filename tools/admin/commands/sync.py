@@ -7,11 +7,10 @@ the changes.
 import argparse
 from collections.abc import Mapping
 
-from ..connection import Connection
-from ..failures import AdminError, ReplyError
+from ..failures import AdminError
 from ..options import add_address_argument, add_confirmation_options, open_cluster
 from ..screen import CommandOutput, CommandResult, Json
-from ..settings import Difference
+from ..settings import Difference, save_changes
 from ..topology import Member
 from .diff import add_comparison_options, compare, json_fields, show_differences
 
@@ -49,14 +48,11 @@ def _apply_changes(screen: CommandOutput, found: Mapping[Member, list[Difference
             except AdminError as refused:
                 screen.print_result(f"{node.name}: {each.kind} {each.name}: {refused.text}", "red")
                 failures.append({"node": node.name, "name": each.name, "error": refused.text})
-        _save_acl_and_config(node.connection)
-    return failures
-
-
-def _save_acl_and_config(connection: Connection) -> None:
-    """Persist a node's users and settings, ignoring errors from nodes that have no files."""
-    for args in (("ACL", "SAVE"), ("CONFIG", "REWRITE")):
         try:
-            connection.call(*args)
-        except ReplyError:
-            continue
+            save_changes(node.connection, {each.kind for each in different})
+        except AdminError as unsaved:
+            # Another run would find no differences, so only the hint can finish this one.
+            screen.print_result(unsaved.text, "red")
+            screen.print_result(f"next: {unsaved.hint}")
+            failures.append({"node": node.name, "name": "save", "error": unsaved.text})
+    return failures

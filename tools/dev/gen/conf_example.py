@@ -33,6 +33,13 @@ Once they are ready to accept connections, run:
 
   clustrio cluster create 127.0.0.1:{7000..7005} --replicas 1
 
+Nodes on several machines also need the two lines below, with the same values everywhere. They
+must reach each other's client ports and cluster bus ports (the client port + 10000). Give
+"cluster create" the machines' addresses, and the password with --askpass.
+
+  requirepass <a password>
+  cluster-secret <the output of: openssl rand -hex 32>
+
 The syntax is that of redis.conf: each line contains a directive and its arguments. Arguments with
 spaces need quotes. Later lines override earlier ones, and the command line overrides the file.
 Every directive is shown with its default value; "" is an empty value. The few lines that are not
