@@ -36,7 +36,8 @@ _NON_CORE_PATTERN = re.compile(
 )
 #: Core names that share a word with a Beta or experimental feature.
 _CORE_NAMESAKE_PATTERN = re.compile(
-    r"^shell throttle|--(cluster-)?simulate|\[\]\.importing|share-keyspace-events"
+    r"^shell throttle|LocalCluster\.throttle|--(cluster-)?simulate|\[\]\.importing"
+    r"|share-keyspace-events"
 )
 
 
