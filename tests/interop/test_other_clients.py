@@ -341,15 +341,12 @@ def test_ioredis_example_in_the_guide_reads_its_key(
     assert run_example("javascript", "node", flushed_nodes[0].port, node_modules) == b"hello\n"
 
 
-@pytest.mark.parametrize("client", ["ioredis", "node-redis"])
+@pytest.mark.parametrize("index", [0, 1], ids=["ioredis", "node-redis"])
 def test_node_test_example_survives_its_faults_under_clustrio_run(
-    node_modules: Path, client: str
+    node_modules: Path, index: int
 ) -> None:
-    example = read_example(TESTING_GUIDE, "javascript")
+    example = read_example(TESTING_GUIDE, "javascript", index)
     assert len(example.splitlines()) <= 30
-    if client == "node-redis":
-        start, end = example.index("const Redis"), example.index('\ntest("')
-        example = example[:start] + read_example(TESTING_GUIDE, "javascript", 1) + example[end:]
     (node_modules / "failover.test.js").write_text(example)
     node = ("node", "--test", "--test-concurrency=1", "--test-reporter=tap")
     done = subprocess.run(
