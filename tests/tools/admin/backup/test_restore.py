@@ -246,7 +246,9 @@ def json_item(name: bytes, text: bytes) -> bytes:
     """Return a well-formed module value, which only a node can tell from valid JSON."""
     node = MemoryNode()
     node.call("JSON.SET", "key", "$", "[1]")
-    body = node.call("DUMP", "key")[1:-10]
+    payload = node.call("DUMP", "key")
+    assert isinstance(payload, bytes)
+    body = payload[1:-10]
     assert encode_string(b"[1]", False) in body
     body = body.replace(encode_string(b"[1]", False), encode_string(text, False))
     return bytes([opcodes.MODULE_2]) + encode_string(name, False) + body
@@ -363,6 +365,7 @@ def test_restore_that_ran_out_of_memory_can_be_repeated(
         first.call("CONFIG", "SET", "maxmemory", 0)
     assert "incomplete" in refused.err
     stored = first.call("DBSIZE")
+    assert isinstance(stored, int)
     repeated = run_admin("restore", first.address, path, "--yes", "--skip-existing", "--json")
     counts = repeated.assert_exit_code().document
     assert (counts["skipped"], counts["keys"]) == (stored, 2000 - stored)
