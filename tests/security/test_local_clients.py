@@ -26,7 +26,7 @@ def _node_with_local_privileges() -> MemoryNode:
 def _serve_until_done(plane: DataPlane, node: MemoryNode) -> None:
     def is_done() -> bool:
         run_pass(plane)
-        return node.call("EXISTS", "done") == 1
+        return bool(node.call("EXISTS", "done"))
 
     wait_for(is_done)
 
