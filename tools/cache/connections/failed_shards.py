@@ -11,11 +11,13 @@ from typing import Final
 import anyio
 import anyio.lowlevel
 
+from ....node.cluster_client.channel import Reply
 from ....node.cluster_client.topology import Topology
 from ....slots.address import Address
 from ....slots.hashing import key_slot
 from ..errors import LOG, CacheError, UnavailableError
 from .event_loops import TaskFunction, TaskSpawner
+from .links import has_error
 
 PROBE_INTERVAL_S: Final = 0.2
 #: A loop that only runs during calls, as with `run_until_complete()`, would never finish a probe.
@@ -46,6 +48,14 @@ class FailedShards:
     def has_failed(self, key: bytes, part: str = PRIMARY) -> bool:
         """Return whether a part of a key's shard has failed."""
         return bool(self.outages) and (self.shard_of(key), part) in self.outages
+
+    def has_outage_spread(self, replies: list[Reply]) -> bool:
+        """Return whether a shard that has already failed has taken the whole cluster down."""
+        return (
+            bool(self.outages)
+            and any(part == PRIMARY for _, part in self.outages)
+            and has_error(replies, "CLUSTERDOWN")
+        )
 
     async def raise_if_failed(self, key: bytes, part: str = PRIMARY, shield: bool = False) -> None:
         """Raise UnavailableError if a part of a key's shard has failed."""
