@@ -306,9 +306,9 @@ def test_close_stops_a_thread_whose_start_was_interrupted(monkeypatch: pytest.Mo
     enter = CacheState.__aenter__
     join = threading.Thread.join
 
-    async def enter_late(self: CacheState) -> object:
+    async def enter_late(self: CacheState) -> None:
         is_closing.wait(GENEROUS_TIMEOUT_S)
-        return await enter(self)
+        await enter(self)
 
     def interrupt(*_: object) -> None:
         wait_for(lambda: cache._loop._watchdog.thread)

@@ -148,7 +148,7 @@ HARD_TO_SERIALIZE_VALUE = HardToSerializeModel.model_validate(
         (tuple[dict[datetime, int], Any], ({NOON: 1}, NOON.astimezone(UTC))),
         (HTTPStatus, HTTPStatus.OK),
         (list[Row], [{"price": Decimal("30.00"), "id": 1}]),
-        (list[dict], [{"id": 1, "tags": ["a"], "weight": 0.5, "sold_at": None}]),
+        (list[dict[str, Any]], [{"id": 1, "tags": ["a"], "weight": 0.5, "sold_at": None}]),
         (list[int | float], [1, 1.0]),
         (tuple[Decimal, UUID, float], (Decimal("1.10"), UUID(int=7), math.nan)),
     ],
@@ -168,7 +168,7 @@ async def test_cache_miss_and_hit_return_same_value_for_declared_type(
     ("declared", "value", "advice"),
     [
         (
-            list[dict],
+            list[dict],  # type: ignore[type-arg]
             [{"id": 1, "price": Decimal("30.00")}],
             "(result[0]['price'] would change from Decimal to str): declare it as Decimal",
         ),
@@ -262,7 +262,7 @@ async def test_write_behind_rejects_a_value_that_would_reach_the_database_change
     cache: Cache,
 ) -> None:
     @cache.of("price:{id}")
-    async def price(id: int) -> Any:
+    async def price(id: int) -> object:
         return None
 
     @price.writer(behind="1h")
