@@ -82,13 +82,15 @@ class NodeAddresses:
 class LoadGenerator:
     """All clients of a run."""
 
-    def __init__(self, plan: Plan, cluster: NodeAddresses, recorder: HistoryRecorder) -> None:
+    def __init__(
+        self, plan: Plan, cluster: NodeAddresses, recorder: HistoryRecorder, key_prefix: str = ""
+    ) -> None:
         self._plan = plan
         self._node_addresses = cluster
         self._recorder = recorder
         elements = UniqueElementGenerator()
         self.workloads = [
-            Workload(number, each, elements, str(plan.seed))
+            Workload(number, each, elements, str(plan.seed), key_prefix)
             for number, each in enumerate(plan.workloads)
         ]
         self._element_generator = elements

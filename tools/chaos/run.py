@@ -4,6 +4,7 @@
 stopped afterwards, even on errors.
 """
 
+import secrets
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -254,7 +255,9 @@ def run_load_on_existing_cluster(
         [*map(str, node_addresses.addresses_for_clients)],
     )  # fmt: skip
     recorder = HistoryRecorder(history, node_addresses.addresses_for_clients)
-    load = LoadGenerator(plan, node_addresses, recorder)
+    # The checkers would report the values of an earlier run as writes that nobody made.
+    key_prefix = f"chaos-{secrets.token_hex(4)}:"
+    load = LoadGenerator(plan, node_addresses, recorder, key_prefix)
     with _running_load(load, history, recorder, progress):
         during()
         _sleep_until(plan.duration_s, recorder)

@@ -99,11 +99,17 @@ class Workload:
     """The requests of one workload; its clients share the keys."""
 
     def __init__(
-        self, number: int, plan: WorkloadPlan, elements: UniqueElementGenerator, seed: str
+        self,
+        number: int,
+        plan: WorkloadPlan,
+        elements: UniqueElementGenerator,
+        seed: str,
+        key_prefix: str = "",
     ) -> None:
         self.plan = plan
         #: Distinguishes workloads of the same kind.
         self.name = f"{plan.kind}-{number}"
+        self._key_prefix = key_prefix
         self._element_generator = elements
         self._rng = random.Random(f"workload {seed} {number}")
         self._created_key_count = 0
@@ -112,7 +118,7 @@ class Workload:
 
     def _new_key(self) -> _Key:
         self._created_key_count += 1
-        return _Key(f"{self.name}:{self._created_key_count}")
+        return _Key(f"{self._key_prefix}{self.name}:{self._created_key_count}")
 
     def next_request(self) -> WorkloadRequest:
         kind = self.plan.kind

@@ -110,9 +110,12 @@ def test_chaos_run_detects_lost_writes_when_all_nodes_crash() -> None:
 def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> None:
     plan = evolve(load_plan("baseline"), duration_s=1.0, workloads=(WorkloadPlan("append"),))
     with without_relay(LocalCluster(3, 0, node_timeout_ms=2000, seed=1)) as cluster:
-        history = run_load_on_existing_cluster(
-            plan, Address(cluster.nodes[1].host, cluster.nodes[1].port)
-        )
+        address = Address(cluster.nodes[1].host, cluster.nodes[1].port)
+        earlier = run_load_on_existing_cluster(plan, address)
+        history = run_load_on_existing_cluster(plan, address)
+    earlier_keys = {each.key for each in earlier.final_reads if each.workload == "append"}
+    assert earlier_keys
+    assert earlier_keys.isdisjoint(each.key for each in history.final_reads)
     assert history.node_count == 3
     assert sorted(history.addresses) == sorted(cluster.addresses)
     assert sum(each.action == ACTION_WRITE for each in history.operations) > 10
