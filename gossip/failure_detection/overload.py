@@ -52,5 +52,7 @@ def record_round_trip(turn: GossipTurn, sender: Node, round_trip_ms: int) -> Non
 
 def delay_ms(state: ClusterState) -> int:
     """Return how much longer to wait for a late node before sending extra packets."""
+    if not state.is_large_cluster:
+        return 0  # The estimate may be left over from when the cluster was larger.
     late_after_ms = _ROUND_TRIPS_UNTIL_LATE * state.failures.round_trips.estimate_ms
     return min(max(late_after_ms - TICK_MS, 0), _DELAY_MAX_MS)

@@ -6,16 +6,19 @@ from itertools import pairwise
 import pytest
 
 from clustrio.gossip.actions.packets import gossip_section
-from clustrio.gossip.failure_detection import host_checks
+from clustrio.gossip.failure_detection import host_checks, overload
+from clustrio.gossip.failure_detection.failure import set_health
 from clustrio.gossip.failure_detection.recovery import on_pong
 from clustrio.gossip.heartbeats.receiving import process_gossiped_health
 from clustrio.gossip.heartbeats.sending import EXCHANGE_INTERVAL_MS, on_tick, ping_interval_ms
 from clustrio.gossip.membership.links import connect_if_due
 from clustrio.gossip.model.commands import AddSlots, MeetNode, Replicate
-from clustrio.gossip.model.config import TICK_MS, Level
+from clustrio.gossip.model.config import SMALL_CLUSTER_NODES_MAX, TICK_MS, Level
+from clustrio.gossip.model.failover_state import Health
 from clustrio.gossip.model.state import ClusterState, Link, Node
 from clustrio.gossip.model.turn import NEVER, GossipTurn
 from clustrio.gossip.protocol.messages import Heartbeat, Meet, NodeFlag, Ping
+from clustrio.gossip.protocol.wire import decode_untrusted
 from clustrio.gossip.routine import Routine
 from clustrio.slots.history import NO_TIP
 
@@ -243,3 +246,51 @@ def test_tick_is_requested_for_when_a_silent_node_loses_its_longer_connect_timeo
     turn = Turn("a", connecting, last_heard, {"b.consecutive_slow_links": 1})
     connect_if_due(turn, turn.b)
     assert turn.next_tick_at == NOW + 201
+
+
+@pytest.mark.parametrize(("slot_mask", "is_gossiped"), [(1, True), (0, False)])
+def test_large_cluster_gossips_a_failed_primary_until_it_is_replaced(
+    slot_mask: int, is_gossiped: bool
+) -> None:
+    """Its replica may have missed the FAIL message, and then needs the reports of a majority."""
+    turn = make_turn_with_peers(200)
+    for node in turn.state.heartbeats.gossip_order[1:]:
+        on_pong(turn, node)
+    failed = turn.state.heartbeats.gossip_order[0]
+    failed.slot_mask = slot_mask
+    turn.state.start_awaiting_pong(failed, turn.now)
+    set_health(turn, failed, Health.FAIL)
+    for _ in range(3):
+        turn.now += 1_000
+        node_ids = [entry.node_id for entry in gossip_section(turn)]
+        assert node_ids.count(failed.node_id) == is_gossiped
+
+
+def test_overload_delays_nothing_once_the_cluster_is_small_again() -> None:
+    """A small cluster records no round trips, so its last estimate would never expire."""
+    turn = make_turn_with_peers(SMALL_CLUSTER_NODES_MAX)
+    state = turn.state
+    for node in state.heartbeats.gossip_order:
+        overload.record_round_trip(turn, node, 1_000)
+    assert overload.delay_ms(state)
+    state.remove_node(state.heartbeats.gossip_order[0])
+    assert not overload.delay_ms(state)
+
+
+def test_repeated_ping_is_valid_after_the_gossip_section_has_shrunk_and_grown() -> None:
+    """A large cluster renews its section between ticks, so the templates can differ in length."""
+    turn = make_turn_with_peers(20)
+    peer, other, *_ = turn.state.heartbeats.gossip_order
+    peer.supports_data_history = True
+    link = Link(1, is_inbound=False, created_at=turn.now, node=peer, is_up=True)
+    peer.outbound_link = link
+    turn.local_data = Turn("a").local_data
+    routine = Routine(turn.state, turn.now)
+    routine.resume(turn)
+    # Gossip omits a node that has neither slots nor a link.
+    for slot_mask, entry_count in ((0, 19), (1, 20)):
+        other.slot_mask = slot_mask
+        turn.now += 1_000
+        ping = decode_untrusted(routine.encode_ping(link))
+        assert isinstance(ping, Ping)
+        assert len(ping.gossip) == entry_count
