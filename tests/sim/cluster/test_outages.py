@@ -21,7 +21,12 @@ class Shard:
         self, simulate: SimulatedClusterFactory, replica_count: int = 2, timeout_ms: int = 15_000
     ) -> None:
         self.cluster = simulate.classic(
-            replica_count, 1, 0, cluster_node_timeout=timeout_ms, repl_diskless_sync_delay=0
+            replica_count,
+            1,
+            0,
+            cluster_node_timeout=timeout_ms,
+            cluster_allow_replica_migration="no",
+            repl_diskless_sync_delay=0,
         )
         self.primary = self.cluster.nodes[0]
         #: In the order in which they ask for votes if they have the same data.
@@ -68,7 +73,10 @@ def test_replica_that_returns_from_a_stall_yields_to_sibling_with_a_deferred_vot
     if stalls_at is not None:
         shard.run_until_event(first, stalls_at)
     first.pause()
-    shard.cluster.run(2.5)
+    shard.cluster.run(0.5)
+    # On a busy machine, it takes a while to read the sibling's request.
+    shard.cluster.hold_packets(second, first, 2.3, is_bus=True)
+    shard.cluster.run(2)
     first.resume()
     assert shard.outage_s() < 5.5
     assert second.is_primary
