@@ -120,6 +120,7 @@ class Key[V: Value]:
         "_is_value_assigned",
         "_is_value_fetched",
         "_is_write",
+        "_stored_value",
         "_value",
         "_value_type",
         "name",
@@ -134,6 +135,8 @@ class Key[V: Value]:
         # The function only changes these attributes, or the value in place. The changes are then
         # committed to the database.
         self._value: V | None = None
+        #: The value that the function has read, and may have modified before an assignment.
+        self._stored_value: V | None = None
         #: Whether `_value` is current, because it has been read or assigned since the last commit.
         self._is_value_fetched = False
         #: Whether `_value` must replace the stored value. Otherwise, it is the stored value.
@@ -156,6 +159,7 @@ class Key[V: Value]:
             if found is not None and not isinstance(found, self._value_type):
                 raise WrongTypeError
             self._value = found
+            self._stored_value = found
             self._is_value_fetched = True
         return self._value
 
@@ -244,6 +248,7 @@ class Key[V: Value]:
             if self._value is not None:
                 commands = commands_to_replace_key(name, self._value, database.expiry(name))
             database.effects.propagate_instead(database.index, *commands)
+        self._stored_value = None
         self._is_value_fetched = False
         self._is_value_assigned = False
         self._is_new = False
@@ -251,8 +256,8 @@ class Key[V: Value]:
 
     def _propagate_after_failure(self, event: bytes) -> None:
         """Resend the value to replicas and the AOF after a failure."""
-        if self._value is not None and not self._is_value_assigned:
-            propagate_value_after_failure(self._database, self.name, self._value, event)
+        if self._stored_value is not None:
+            propagate_value_after_failure(self._database, self.name, self._stored_value, event)
 
 
 def propagate_value_after_failure(

@@ -105,6 +105,15 @@ def _declare_test_commands() -> None:
             key.value = None
         return len(found)
 
+    @command("PILE.POP key", "write")
+    def pop(key: Key[NumberListValue]) -> float:
+        """Remove a number, and return its inverse. A zero raises an exception after the write."""
+        pile = key.value_or_new()
+        number = pile.numbers.pop()
+        if not pile.numbers:
+            key.delete_after_last_element()
+        return 1 / number
+
     @command("PILE.SHOW what [word...]", "readonly")
     def show(what: bytes, *words: bytes) -> object:
         """Return all kinds of replies."""
@@ -168,6 +177,18 @@ def test_replica_stays_consistent_after_extension_raises_mid_write(node: MemoryN
         other.call(*request)
     assert node.call("PILE.SUM", "a") == other.call("PILE.SUM", "a") == 26
     assert node.call("DBSIZE") == other.call("DBSIZE") == 1
+
+
+def test_replica_stays_consistent_if_extension_modifies_and_replaces_a_value_and_raises(
+    node: MemoryNode,
+) -> None:
+    other = MemoryNode(enable_debug_command="yes")
+    node.call("PILE.MAKE", "a", "FILL", 0)
+    node.machine.gate._context.log.exception = lambda text, failure: None  # type: ignore
+    assert node.call("PILE.POP", "a").startswith("ERR internal error")
+    for request in node.take_propagated():
+        other.call(*request)
+    assert node.call("DUMP", "a") == other.call("DUMP", "a")
 
 
 def test_extension_exception_does_not_abort_replication_replay(node: MemoryNode) -> None:
