@@ -15,9 +15,10 @@ have replaced A so soon, and A would be serving again. To avoid that outage, A m
 
 Each voter keeps its own set of new primaries for rule 5, and saves it with its vote:
 
-* A candidate is added when the voter *votes*. Deciding when the claim arrives would be too late:
-  if A1 dies before the voters hear of it, they may have cleared A's FAIL by then, and can no longer
-  detect that the election was early. An entry therefore stays while the claim may still follow.
+* A candidate is added when the voter *votes* for it after a fast failure. Deciding when the claim
+  arrives would be too late: if A1 dies before the voters hear of it, they may have cleared A's FAIL
+  by then, and can no longer detect that the election was early. An entry therefore stays while the
+  claim may still follow.
 * A primary is removed once it is heard from *after* the time limit. A plain timer would fail if A1
   hangs while it is new, because that is only detected after the node timeout. The timer would have
   expired by then, and the shard would stay down.
