@@ -5,12 +5,13 @@ import math
 from array import array
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
+from functools import cached_property
 from http import HTTPStatus
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, NamedTuple, TypedDict, cast
+from typing import TYPE_CHECKING, Annotated, Any, ClassVar, NamedTuple, TypedDict, cast
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -110,6 +111,32 @@ class Account(BaseModel):
     token: str = Field(default="", exclude=True)
 
 
+class Session(BaseModel):
+    """A model whose repr doesn't show what serialization loses."""
+
+    token: str = Field(default="", exclude=True, repr=False)
+    _is_admin: bool = False
+
+    def as_admin(self) -> Session:
+        self._is_admin = True
+        return self
+
+    @cached_property
+    def itself(self) -> Session:
+        return self
+
+
+@dataclass(eq=False)
+class Money:
+    ZERO: ClassVar[Money]
+    amount: Decimal
+    at: datetime | None = None
+    rates: Any = field(default=None, repr=False)
+
+
+Money.ZERO = Money(Decimal(0))
+
+
 class Discounted(Product):
     pass
 
@@ -151,6 +178,8 @@ HARD_TO_SERIALIZE_VALUE = HardToSerializeModel.model_validate(
         (list[dict[str, Any]], [{"id": 1, "tags": ["a"], "weight": 0.5, "sold_at": None}]),
         (list[int | float], [1, 1.0]),
         (tuple[Decimal, UUID, float], (Decimal("1.10"), UUID(int=7), math.nan)),
+        (Session, Session().itself),
+        (list[Money], [Money(Decimal("NaN")), Money(Decimal("sNaN"))]),
     ],
     ids=lambda each: type(each).__name__,
 )
@@ -185,6 +214,10 @@ async def test_cache_miss_and_hit_return_same_value_for_declared_type(
         (Product, Discounted(id=1), "declare it as Discounted"),
         (Dollars, Dollars(cents=1), "make validators return valid values unchanged"),
         (Account, Account(token="secret"), "store all fields"),
+        (Session, Session(token="secret"), "result.token would come back with a different"),
+        (Session, Session().as_admin(), "result._is_admin would come back with a different"),
+        (Money, Money(Decimal(1), rates={Decimal(1): 1}), "result.rates would come back with a"),
+        (Row, {"id": 1, "price": Decimal(1), "name": "teapot"}, "declare the types of all keys"),
         (int, "text", "not a valid int"),
         (int, 2**70, "encode="),
         (str, "\udc80", "encode="),
