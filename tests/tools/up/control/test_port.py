@@ -345,6 +345,8 @@ def test_attached_cluster_and_shell_inject_and_undo_faults(
         assert (cluster.node("primary:1").number, cluster.node(1).is_running) == (4, False)
         for command in ("pause 5", "partition 2,3 clients --one-way", "fill-disk 6", "disconnect"):
             shell(command)
+        url = f"redis://:secret@{owner.node(2).address}"
+        assert shell(f"partition {url},3 6").startswith("cut off 2,3 from 6;")
         assert shell("heal --wait") == "healed all nodes\n"
         assert (link_faults(), [node.is_up for node in owner]) == (0, [True] * 6)
         assert cluster.client().set("key", "value")
