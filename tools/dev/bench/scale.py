@@ -1,4 +1,4 @@
-"""Measures a cluster of 50 real nodes: the time to form it, its idle costs, and failovers."""
+"""Measures a cluster of 64 real nodes: the time to form it, its idle costs, and failovers."""
 
 import re
 import statistics
@@ -10,20 +10,29 @@ from typing import Final
 
 from attrs import frozen
 
+from clustrio.gossip.model.config import FEW_VOTERS_MAX
 from clustrio.node.platforms import children
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node, internals_of
 
 from ..workloads.outages import SETTLE_S, fixed_node_timeout, key_served_by, wait_for_write
 from ..workloads.production import production_cluster
-from .harness import CRASH, HUNG_PROCESS, inject_fault, run_cluster_command
+from .harness import (
+    CRASH,
+    HUNG_PROCESS,
+    ClusterServer,
+    cluster_servers,
+    inject_fault,
+    run_cluster_command,
+)
 from .measure import require_program
 from .report import format_number
 from .results import Sample, SectionResults
 from .section import Case, Publication, Section, Setup, Table
-from .servers import CLUSTRIO
+from .servers import CLUSTRIO, REDIS
 
 _CASE: Final = "real nodes"
+_SERVERS: Final = (CLUSTRIO, REDIS)
 _TIMEOUT_S: Final = 600
 _OUTAGE_METRICS: Final = {CRASH: "crash_outage_s", HUNG_PROCESS: "hung_process_outage_s"}
 _METRIC_LABELS: Final = {
@@ -39,7 +48,6 @@ _METRIC_LABELS: Final = {
 
 @frozen
 class _RunSize:
-    cluster_count: int
     shard_count: int
     #: The number of times that each fault is injected into a cluster.
     fault_count: int
@@ -47,9 +55,9 @@ class _RunSize:
     idle_s: float
 
 
-#: Twice as many nodes overload two cores, so that they declare each other failed.
-_FULL_RUN: Final = _RunSize(cluster_count=2, shard_count=25, fault_count=3, idle_s=30.0)
-_QUICK_RUN: Final = _RunSize(cluster_count=1, shard_count=4, fault_count=1, idle_s=5.0)
+#: This is the largest cluster that has fast failover.
+_FULL_RUN: Final = _RunSize(shard_count=FEW_VOTERS_MAX, fault_count=3, idle_s=20.0)
+_QUICK_RUN: Final = _RunSize(shard_count=4, fault_count=1, idle_s=5.0)
 
 
 def _bus_bytes(nodes: Sequence[Node]) -> int:
@@ -103,9 +111,11 @@ def _measure_failovers(cluster: LocalCluster, faults: Sequence[str]) -> Iterator
         cluster.wait_for_failover(victim, _TIMEOUT_S)
 
 
-def _measure_cluster(size: _RunSize) -> Iterator[dict[str, float]]:
+def _measure_cluster(size: _RunSize, server: ClusterServer) -> Iterator[dict[str, float]]:
     options = fixed_node_timeout()
-    with production_cluster(options, shard_count=size.shard_count, is_formed=False) as cluster:
+    with production_cluster(
+        options, shard_count=size.shard_count, is_formed=False, server=server
+    ) as cluster:
         timeouts = ("--timeout", str(_TIMEOUT_S), "--connect-timeout", str(_TIMEOUT_S))
         started_s = time.perf_counter()
         run_cluster_command("create", *cluster.addresses, "--replicas", "1", *timeouts)
@@ -117,8 +127,9 @@ def _measure_cluster(size: _RunSize) -> Iterator[dict[str, float]]:
 
 def _measure(setup: Setup) -> Iterator[Sample]:
     size = _QUICK_RUN if setup.is_quick else _FULL_RUN
-    for _ in range(size.cluster_count if CLUSTRIO in setup.servers else 0):
-        yield from (Sample(CLUSTRIO, metrics) for metrics in _measure_cluster(size))
+    for name, server in cluster_servers(setup).items():
+        if name in _SERVERS:
+            yield from (Sample(name, metrics) for metrics in _measure_cluster(size, server))
 
 
 def _cases(setup: Setup) -> Iterator[Case]:
@@ -126,12 +137,17 @@ def _cases(setup: Setup) -> Iterator[Case]:
     yield Case(_CASE, partial(_measure, setup))
 
 
+def _median_and_worst(values: list[float]) -> str:
+    median = format_number(statistics.median(values))
+    return median if len(values) == 1 else f"{median} ({format_number(max(values))})"
+
+
 def _publish(results: SectionResults) -> Iterator[Publication]:
-    rows = [["Measurement", "Median", "Worst"]]
+    rows = [["Measurement", *map(results.label, _SERVERS)]]
     for metric, label in _METRIC_LABELS.items():
-        values = results.values(_CASE, CLUSTRIO, metric)
-        rows.append([label, format_number(statistics.median(values)), format_number(max(values))])
+        cells = [_median_and_worst(results.values(_CASE, server, metric)) for server in _SERVERS]
+        rows.append([label, *cells])
     yield Table("scale", rows)
 
 
-SCALE: Final = Section("scale", "a cluster of 50 real nodes", 6, _cases, _publish)
+SCALE: Final = Section("scale", "a cluster of 64 real nodes", 6, _cases, _publish)
