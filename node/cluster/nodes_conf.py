@@ -46,7 +46,7 @@ class NodesConf:
     def record_shutdown(self, tip: BranchTip | None) -> None:
         """Record an orderly exit, and a primary's last write. Both avoid waits after a restart."""
         state = self._core.view
-        if state.extra_vars.pop(FAILBACK_VAR, None):
+        if state.extra_vars.pop(FAILBACK_VAR, None) or self._core.has_unsaved_changes:
             self.try_save()
         if (
             tip

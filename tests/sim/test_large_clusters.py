@@ -93,6 +93,27 @@ def test_random_faults_violate_no_invariants(node_count: int, seed: int) -> None
         check_all(process.core.state)
 
 
+# ---- news that gossip doesn't carry --------------------------------------------------------------
+
+
+def test_all_nodes_soon_receive_the_first_offset_of_a_replica() -> None:
+    """CLUSTER SLOTS omits a replica until then."""
+    world = running_cluster(40)
+    replica = replica_of(world, world.processes[0])
+    for process in set(world.processes) - {replica}:
+        assert process.core.state.nodes[replica.node_id].replication_offset
+
+
+def test_primary_without_fast_failover_renews_its_lease_every_second() -> None:
+    """An older lease would hold back writes sooner in a partition."""
+    world = running_cluster(14, fast_failover=False)
+    primary = world.processes[0]
+    view = primary.core.state.nodes[replica_of(world, primary).node_id]
+    for _ in range(6):
+        world.run(1_000)
+        assert primary.clock.monotonic(world.queue.now) - view.endorsed_us_at <= 1_000 + TICK_MS
+
+
 # ---- the limit of fast failover ------------------------------------------------------------------
 
 
