@@ -396,3 +396,12 @@ def test_routing_change_only_visits_waiters_of_slots_that_are_not_served(
     assert node.call("CLUSTER", "DELSLOTS", slots[1]) == "OK"
     assert "CLUSTERDOWN" in str(leaving.take_pushed())
     assert routed == [b"b"]
+
+
+def test_shutdown_saves_the_changes_that_were_waiting_for_a_tick() -> None:
+    bus = SilentBus()
+    cluster = MemoryNode(cluster_enabled="yes").machine.enable_cluster_mode(bus, None)
+    bus.saved.clear()
+    cluster.core.state.save_is_due = True
+    cluster.nodes_conf.record_shutdown(None)
+    assert len(bus.saved) == 1
