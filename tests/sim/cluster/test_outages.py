@@ -98,6 +98,20 @@ def test_replica_still_yields_when_the_node_timeout_restarts_the_election(
     assert second.is_primary
 
 
+def test_replicas_stop_waiting_for_a_third_one_that_has_asked_and_died(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shard = Shard(simulate, replica_count=3)
+    first, second, _ = shard.replicas
+    shard.fail(shard.primary)
+    shard.run_until_event(first, events.ElectionScheduled)
+    for voter in shard.cluster.nodes[1:3]:
+        shard.cluster.hold_packets(first, voter, FOREVER_S, is_bus=True)
+    shard.run_until_event(second, events.VoteRefused)
+    first.kill()
+    assert shard.outage_s() < 5
+
+
 @pytest.mark.parametrize("has_asked", [False, True])
 def test_replica_does_not_wait_for_a_sibling_that_is_down(
     simulate: SimulatedClusterFactory, has_asked: bool
@@ -121,6 +135,19 @@ def test_former_primary_replaces_its_dead_successor(simulate: SimulatedClusterFa
     shard.fail(shard.replicas[0])
     shard.primary.start()
     shard.outage_s()
+
+
+def test_replica_does_not_yield_to_a_former_primary_with_outdated_data(
+    simulate: SimulatedClusterFactory,
+) -> None:
+    shard = Shard(simulate, timeout_ms=5000)
+    shard.primary.kill()
+    shard.cluster.run(20)
+    (successor,) = (node for node in shard.replicas if node.is_primary)
+    shard.fail(successor, Node.pause)
+    shard.primary.start()
+    shard.outage_s()
+    assert not shard.primary.is_primary
 
 
 def test_split_vote_without_a_lost_vote_is_a_failure(
