@@ -33,6 +33,8 @@ from .waiting import wait_while_pending
 _DUMP_VERSION_SLICE: Final = slice(-10, -8)
 _REPLICATION_TIMEOUT_S: Final = 600
 _WAIT_COMMAND_TIMEOUT_MS: Final = 1_000
+#: Half of the shortest idle `timeout` that a node can have.
+_KEEP_ALIVE_INTERVAL_MS: Final = 500
 #: The limits on the size of a request can't be configured to less than 1 MiB.
 _ALWAYS_ACCEPTED_BYTES: Final = 1_000_000
 
@@ -62,9 +64,20 @@ class OwnerConnections:
         self._owners = owners
         self._is_awaited = is_awaited
         self._connections: dict[tuple[Member, int], Connection] = {}
+        self._kept_alive_ms = _monotonic_ms()
 
     def close(self) -> None:
         close_all(self._connections.values())
+
+    def keep_alive(self) -> None:
+        """Prevent the owners from closing connections, which may be unused for many minutes."""
+        if _monotonic_ms() - self._kept_alive_ms < _KEEP_ALIVE_INTERVAL_MS:
+            return
+        self._kept_alive_ms = _monotonic_ms()
+        for connection in self._connections.values():
+            connection.keep_alive()
+        for node in self._owners:
+            node.connection.keep_alive()
 
     def to_all_owners(self, database: int) -> list[Connection]:
         return [self.to_owner(node, database) for node in self._owners]
@@ -316,6 +329,7 @@ class KeyRestorer:
         clock_offsets_ms: dict[_Target, int] = {}
         with show_byte_progress(self._screen, label, self.total_bytes) as progress:
             for keys in (keys for each in self._snapshots for keys in each.keys(progress.advance)):
+                self._connections.keep_alive()
                 groups = defaultdict[tuple[Member, int], list[RdbKey]](list)
                 for key in keys:
                     groups[owner_by_slot[key.slot], key.database].append(key)

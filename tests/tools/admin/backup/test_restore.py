@@ -2,14 +2,17 @@
 
 import json
 import random
+import re
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from clustrio.node.formats.rdb import opcodes
 from clustrio.node.formats.rdb.lengths import encode_length, encode_string
-from clustrio.tools.admin import cli
+from clustrio.tools.admin import cli, key_restore
 from clustrio.tools.admin.key_restore import KeyRestorer
+from clustrio.tools.admin.rdb_reader import RdbFile, RdbKey
 from clustrio.tools.local.cluster import LocalCluster, without_relay
 
 from ....support.admin_commands import run_admin
@@ -370,3 +373,36 @@ def test_restore_that_ran_out_of_memory_can_be_repeated(
     counts = repeated.assert_exit_code().document
     assert (counts["skipped"], counts["keys"]) == (stored, 2000 - stored)
     assert first.call("DBSIZE") == 2000
+
+
+def test_restore_does_not_leave_connections_idle_while_it_reads(
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node with a `timeout` would close them."""
+    flush_keys_and_functions(cluster)
+    first = cluster.nodes[0]
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(build_snapshot(string_item(b"b")))
+    read_keys = RdbFile.keys
+
+    def bytes_from_restore() -> int:
+        clients = first.call("CLIENT", "LIST")
+        assert isinstance(clients, bytes)
+        (size,) = re.findall(rb" flags=\w*e\w* .* tot-net-in=(\d+)", clients)
+        return int(size)
+
+    def read_more_without_keys(
+        file: RdbFile, advance: Callable[[int], None]
+    ) -> Iterator[list[RdbKey]]:
+        monkeypatch.setattr(RdbFile, "keys", read_keys)
+        yield from read_keys(file, advance)
+        before = bytes_from_restore()
+        for _ in range(100):
+            yield []
+        # Allow for input that was still on its way.
+        wait_for(lambda: bytes_from_restore() > before + 100)
+
+    monkeypatch.setattr(RdbFile, "keys", read_more_without_keys)
+    monkeypatch.setattr(key_restore, "_KEEP_ALIVE_INTERVAL_MS", 0)
+    assert cli.main(["restore", first.address, str(path), "--yes"]) == 0
+    assert first.call("GET", "b") == b"x"
