@@ -7,7 +7,8 @@ max(4T, 4 s) after the start of that attempt. By default, that is an outage of a
 1. It was *overtaken*: another shard has won its epoch or started a later one, so the voters refuse
    its request. If a sibling has asked too, it lets that sibling finish.
 2. The vote was *split*: a candidate from another shard has asked in the same epoch.
-3. Its request is outdated, and the voters may accept a new one.
+3. Its request is outdated, and the voters may accept a new one. That includes a request that a
+   replaced primary has answered, because its successor may not vote in the same epoch.
 """
 
 from typing import Final
@@ -35,7 +36,7 @@ def retry_or_abandon(turn: GossipTurn, election: Election) -> None:
         _retry_by_rank(turn, election, ElectionEndReason.OVERTAKEN)
     elif may_retry and election.has_rival:
         _retry_by_rank(turn, election, ElectionEndReason.SPLIT)
-    elif may_retry and _is_request_outdated(turn, election):
+    elif may_retry and (election.has_missed_vote or _is_request_outdated(turn, election)):
         _retry_after(turn, election, 0)
     elif waited_ms > 2 * election_node_timeout_ms(turn):
         turn.state.elections.retry_at = election.starts_at + 4 * election_node_timeout_ms(turn)
@@ -58,6 +59,7 @@ def _retry_after(turn: GossipTurn, election: Election, delay_ms: int) -> None:
 def record_own_request(turn: GossipTurn, election: Election, primary: Node) -> None:
     """Remember what this node's request was based on, and forget the rivals of the last one."""
     election.has_rival = False
+    election.has_missed_vote = False
     election.has_rival_sibling = False
     election.requested_at_offset = turn.local_data.replication_offset()
     election.requested_slots = primary.slot_mask
