@@ -45,7 +45,7 @@ children.pause(server.pid)
 LocalSentinel.wait_until_ready = lambda *_: None
 group = LocalSentinel(1, 1).start()
 directory = group.nodes[0].directory.parent
-pids = [node._process.pid for node in (*group.nodes, *group.sentinels)]
+pids = [node._process.process.pid for node in (*group.nodes, *group.sentinels)]
 group.pause(group.nodes[0])
 """,
 }
