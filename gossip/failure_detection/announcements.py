@@ -48,6 +48,7 @@ def announce_verdict(turn: GossipTurn, node: Node) -> None:
         return
     order = sorted(_collectors(state), key=lambda each: each.node_id < node.node_id)
     rank = order.index(state.myself) if state.myself in order else len(order)
+    # One heartbeat can complete many quorums, and a step only has time for one broadcast.
     if rank == 0 and not turn.packets_to_send:
         broadcast_fail(turn, node)
     else:

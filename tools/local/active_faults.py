@@ -3,8 +3,8 @@
 Everything else is derived from this record: the relay's `NetworkState`, the disk that a node starts
 with, and the events of the live page. These invariants hold:
 
-* A fault is recorded before it takes effect, and is removed before its effect ends. So whoever sees
-  a consequence of a fault, such as an election, also finds the fault here.
+* A fault is recorded before it takes effect, and is removed before its effect ends. So code that
+  sees a consequence of a fault, such as an election, also finds the fault here.
 * Each injection has its own entry. An effect lasts until its last entry has been removed.
 * An entry only belongs to a node that exists. Whatever ends an effect in another way, as a restart
   ends a kill, discards its entries. Undoing such a fault later does nothing.

@@ -1,4 +1,4 @@
-"""Keep the event log in line with the faults of the nodes, whoever has caused them.
+"""Keep the event log in line with the faults of the nodes, regardless of their origin.
 
 No action logs its own fault. Instead, `FaultEvents` compares the log with the cluster's
 `ActiveFaults` and with the nodes' processes. The observer runs that comparison before it logs any
