@@ -5,7 +5,8 @@ Several rules send extra packets when a node is late: a primary turns to the vot
 failed. If all nodes are slow, the extra packets keep them slow, long after the cause has ended.
 
 Those rules therefore wait for `delay_ms`, which grows with the recent round trips to other shards.
-It never delays a PFAIL, and never extends a lease, so a wrong estimate can only hold back writes.
+It never extends a lease or the node timeout. A wrong estimate therefore loses no data, but it can
+hold back writes, and delay a host check or the broadcast of a FAIL.
 
 The estimate is the second-slowest node of the last few seconds. The slowest may just have been
 paused. An average or the latest replies would be too hopeful: under overload, round trips vary
